@@ -213,6 +213,47 @@ pub fn network_steps(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> Vec<Step> 
     steps
 }
 
+/// Returns the steps from one goal to the next if only their entries differ. The first tunnel device must be the sender.
+pub(crate) fn entry_steps(old: &NetworkGoal, new: &NetworkGoal) -> Option<Vec<Step>> {
+    let devices =
+        |goal: &NetworkGoal| (goal.tunnel, goal.is_encrypted(), goal.mtu, goal.bridge_mac);
+    if devices(old) != devices(new) || old.standby.is_some() || new.standby.is_some() {
+        return None;
+    }
+
+    // In the order of `entries`.
+    let mut steps = Vec::new();
+    steps.extend(
+        old.forwarding
+            .difference(&new.forwarding)
+            .cloned()
+            .map(Step::DropForwarding),
+    );
+    steps.extend(
+        old.neighbours
+            .difference(&new.neighbours)
+            .cloned()
+            .map(Step::DropNeighbour),
+    );
+    steps.extend(
+        new.neighbours
+            .difference(&old.neighbours)
+            .cloned()
+            .map(Step::PutNeighbour),
+    );
+    steps.extend(
+        new.forwarding
+            .difference(&old.forwarding)
+            .cloned()
+            .map(Step::PutForwarding),
+    );
+    Some(steps)
+}
+
+pub(crate) fn first_tunnel_sends(goal: &NetworkGoal, seen: &NamespaceSnapshot) -> bool {
+    intact_tunnel(seen, goal.tunnel) == Some(VXLAN)
+}
+
 /// Returns the name of the device of a tunnel, unless it is missing or was only partly set up.
 fn intact_tunnel(seen: &NamespaceSnapshot, tunnel: Tunnel) -> Option<&'static str> {
     TUNNELS.into_iter().find(|name| {

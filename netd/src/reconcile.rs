@@ -164,6 +164,8 @@ pub(crate) struct Inner {
     pub(crate) pinned: BTreeSet<NetworkId>,
     /// The goal that was last programmed for each network.
     pub(crate) networks: BTreeMap<NetworkId, NetworkGoal>,
+    /// Those whose entries are known to be on their first tunnel device.
+    on_first_tunnel: BTreeSet<NetworkId>,
     pub(crate) egress_pool: Option<Ipv4Net>,
     pub(crate) underlay: Underlay,
     /// The node's tunnel address in the last view that had it.
@@ -489,7 +491,14 @@ impl<K: Kernel> Netd<K> {
             let before = inner.networks.remove(&network.id);
             self.kernel.make_namespace(&ns).await.map_err(failed)?;
             inner.pinned.insert(network.id);
-            self.program_switch(&ns, &goal).await.map_err(failed)?;
+            let is_known = inner.on_first_tunnel.remove(&network.id);
+            let is_updated = match &before {
+                Some(before) if is_known => self.update_entries(&ns, before, &goal).await,
+                _ => false,
+            };
+            if is_updated || self.program_switch(&ns, &goal).await.map_err(failed)? {
+                inner.on_first_tunnel.insert(network.id);
+            }
             match before {
                 None => self
                     .kernel
@@ -544,6 +553,7 @@ impl<K: Kernel> Netd<K> {
                 continue;
             }
             inner.networks.remove(&network);
+            inner.on_first_tunnel.remove(&network);
             if inner.gateway.as_ref().is_some_and(|(_, id)| *id == network) {
                 inner.gateway = None;
             }

@@ -7,23 +7,39 @@ use crate::reconcile::Netd;
 use crate::step::Tunnel;
 
 impl<K: Kernel> Netd<K> {
-    /// Programs a network's namespace: its bridge, tunnel, and FDB and ARP entries.
+    /// Changes only the entries that differ, without a dump of all of them. Returns whether that was enough. The kernel's
+    /// notifications bring a repair pass, which compares the rest.
+    pub(crate) async fn update_entries(
+        &self,
+        ns: &Ns,
+        before: &NetworkGoal,
+        goal: &NetworkGoal,
+    ) -> bool {
+        match plan::entry_steps(before, goal) {
+            Some(steps) => self.kernel.run(ns, steps).await.is_ok(),
+            None => false,
+        }
+    }
+
+    /// Programs a network's namespace: its bridge, tunnel, and FDB and ARP entries. Returns whether it has found that the first
+    /// tunnel device sends.
     pub(crate) async fn program_switch(
         &self,
         ns: &Ns,
         goal: &NetworkGoal,
-    ) -> Result<(), KernelError> {
+    ) -> Result<bool, KernelError> {
         self.kernel.run(ns, plan::network_settings()).await?;
-        let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
+        let seen = self.kernel.look(ns).await?;
+        let steps = plan::network_steps(goal, &seen);
         match self.kernel.run(ns, steps).await {
             Err(error) if error.is_exists() => {
                 if !self.clear_tunnel(ns, goal.tunnel).await? {
                     return Err(error);
                 }
                 let steps = plan::network_steps(goal, &self.kernel.look(ns).await?);
-                self.kernel.run(ns, steps).await
+                self.kernel.run(ns, steps).await.map(|()| false)
             }
-            done => done,
+            done => done.map(|()| plan::first_tunnel_sends(goal, &seen)),
         }
     }
 

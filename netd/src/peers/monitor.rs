@@ -475,7 +475,7 @@ impl Monitor {
             return;
         }
         self.is_at_rest = !self.is_idle() && is_quiet();
-        if !self.is_at_rest {
+        if !self.is_at_rest && !self.is_idle() {
             self.busy_until = self.now + ALERT;
         }
     }
@@ -497,21 +497,23 @@ impl Monitor {
                 .checked_rem(self.paths.len().div_ceil(PATHS_PER_ROUND));
             (self.rounds, self.until_round) = (self.rounds.wrapping_add(1), ROUND);
         }
+        let sweep = u64::from(ROUND) * self.paths.len().div_ceil(PATHS_PER_ROUND) as u64 + 1;
         let has_turns = self.paths.len() > PATHS_AT_REST;
         let (mut requests, mut ticks) = (Vec::new(), self.until_round);
         for (index, path) in self.paths.values_mut().enumerate() {
             let was_reachable = path.status == Status::Reachable;
             path.expire(self.now);
             if was_reachable && path.status != Status::Reachable {
-                // Its cause may have cut other paths too.
+                // Its cause may have cut other paths too. Every node notices a dead peer, so each looks only once.
                 self.is_at_rest = false;
-                self.busy_until = self.now + ALERT;
+                self.busy_until = self.busy_until.max(self.now + sweep);
             }
 
             let mut is_due = due == Some(index / PATHS_PER_ROUND);
             if self.is_at_rest
                 && path.status == Status::Reachable
                 && self.now >= path.hastened_until
+                && !path.loss.is_suspected()
             {
                 path.is_skipped |= may_rest || is_due && has_turns;
                 is_due = due_at_rest == Some(index / PATHS_AT_REST);

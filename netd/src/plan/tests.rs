@@ -5,7 +5,7 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, NodeView, View};
 
 use super::host::egress_pool;
-use super::{network_goal, network_steps};
+use super::{entry_steps, network_goal, network_steps};
 use crate::names::{BRIDGE, Mac, VXLAN};
 use crate::step::{Forwarding, LinkKind, LinkState, NamespaceSnapshot, Step};
 
@@ -137,6 +137,27 @@ fn a_moved_address_is_deleted_before_it_is_added() {
             })
         ]
     ));
+}
+
+#[test]
+fn a_change_of_entries_has_the_same_steps_without_a_snapshot() {
+    let goal = |view: &View| network_goal(view, &view.networks[0], ME).unwrap();
+    let empty = NamespaceSnapshot::default();
+    let done = after(plan(&view(), &empty), empty);
+    let check = |change: fn(&mut View), only_entries: bool| {
+        let mut next = view();
+        change(&mut next);
+        let expected = only_entries.then(|| plan(&next, &done));
+        assert_eq!(entry_steps(&goal(&view()), &goal(&next)), expected);
+    };
+    check(|view| view.nodes[1].address = [192, 0, 2, 9].into(), true);
+    check(|view| view.networks[0].endpoints[1].node = ME, true);
+    check(
+        |view| view.networks[0].endpoints[1].address = [10, 0, 1, 9].into(),
+        true,
+    );
+    check(|view| view.networks[0].mtu = 1400, false);
+    check(|view| view.networks[0].encrypted = true, false);
 }
 
 #[test]

@@ -320,3 +320,34 @@ fn a_lost_path_ends_the_rest() {
     let changes = at_rest(100).run(5000, &all);
     assert_eq!(changes.last().unwrap().1.len(), all.len());
 }
+
+#[test]
+fn first_peers_and_a_dead_peer_cost_a_quiet_node_one_probe_of_each_path() {
+    let mut bench = Bench::of(&[]);
+    bench.is_quiet = true;
+    bench.run(250, &[]);
+    let tasks = Vec::from_iter((2..102).map(|peer: u16| (peer.into(), WEB, peer)));
+    bench.set(vec![network(&tasks)]);
+    bench.run(10_000, &[]);
+    // Each first probe has a witness.
+    assert!(bench.sent < 250, "{}", bench.sent);
+
+    bench.sent = 0;
+    bench.monitor.hasten(&[NodeId::new(3)].into());
+    assert_eq!(bench.run(5000, &[3]).len(), 1);
+    assert!(bench.sent < 250, "{}", bench.sent);
+}
+
+#[test]
+fn the_rest_returns_soon_after_a_lost_probe() {
+    let mut bench = at_rest(100);
+    bench.is_quiet = false;
+    bench.run(4750, &[]);
+    assert_eq!(bench.run(50, &[3]), []);
+    bench.is_quiet = true;
+    bench.run(10_000, &[]);
+
+    bench.sent = 0;
+    bench.run(10_000, &[]);
+    assert_eq!(bench.sent, 20);
+}
