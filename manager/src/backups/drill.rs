@@ -36,8 +36,9 @@ pub(super) fn service_id(restore: RequestId) -> ServiceId {
     ServiceId::new(restore.bits())
 }
 
-pub(super) fn loader_id(restore: RequestId) -> ServiceId {
-    ServiceId::new(!restore.bits())
+/// Returns the ID of the service that loads a dump or verifies the load.
+pub(super) fn loader_id(restore: RequestId, stage: DumpStage) -> ServiceId {
+    ServiceId::new(!restore.bits() ^ u128::from(stage.verifies()))
 }
 
 /// Returns a service with one task like those of `live`, but on `copies` and cut off from everything else.
@@ -48,12 +49,11 @@ pub(super) fn service(
     copies: &BTreeMap<String, String>,
     wall: WallTime,
 ) -> Service {
-    let is_loader = restore.dump == Some(DumpStage::Preparing);
-    let task = task(state, restore, live, node, copies, is_loader);
-    let (id, purpose) = if is_loader {
-        (loader_id(id), "load")
-    } else {
-        (service_id(id), "drill")
+    let stage = restore.dump.filter(|stage| stage.starts_service());
+    let task = task(state, restore, live, node, copies, stage.is_some());
+    let (id, purpose) = match stage {
+        Some(stage) => (loader_id(id, stage), "load"),
+        None => (service_id(id), "drill"),
     };
 
     let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);

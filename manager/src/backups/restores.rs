@@ -142,14 +142,16 @@ impl<'a> Step<'a> {
         })
     }
 
+    /// Includes the earlier stages of a dump.
+    fn fetch_time(&self) -> Duration {
+        self.restore.fetch_time + self.observed.now.since(self.restore.since)
+    }
+
     fn fetch(&mut self) -> Option<Restore> {
-        let has_loader = matches!(
-            self.restore.dump,
-            Some(DumpStage::Loading | DumpStage::Stopping)
-        );
+        let loading = self.restore.dump.filter(|stage| stage.has_service());
         if may_return(self.state, self.observed, self.restore.node, self.decisions) {
             // The download goes on after a pause of the node.
-            if !has_loader {
+            if loading.is_none() {
                 run(self.observed, BackupCall::Fetch(self.id), self.decisions);
             }
             return None;
@@ -157,16 +159,16 @@ impl<'a> Step<'a> {
         if let Some(reason) = unavailable(self.state, self.restore.node) {
             return self.fail(&reason);
         }
-        if has_loader {
-            return self.load();
+        if let Some(stage) = loading {
+            return self.load(stage);
         }
 
         let next = match self.call(BackupCall::Fetch(self.id)) {
             Outcome::Returned(BackupOutput::Fetched(copies))
-                if self.restore.dump == Some(DumpStage::Preparing) =>
+                if self.restore.dump.is_some_and(DumpStage::starts_service) =>
             {
                 return match self.start_service(copies) {
-                    Ok(()) => Some(self.enter_stage(DumpStage::Loading)),
+                    Ok(()) => Some(self.next_stage()),
                     Err(reason) => self.fail(&reason),
                 };
             }
@@ -184,7 +186,7 @@ impl<'a> Step<'a> {
         };
         match next {
             Ok(phase) => Some(Restore {
-                fetch_time: self.observed.now.since(self.restore.since),
+                fetch_time: self.fetch_time(),
                 ..self.enter(phase)
             }),
             Err(reason) => self.fail(&reason),
@@ -405,7 +407,7 @@ impl<'a> Step<'a> {
         let (state, restore) = (self.state, self.restore);
         let temporary = [
             restore.is_drill.then(|| drill::service_id(self.id)),
-            restore.dump.map(|_| drill::loader_id(self.id)),
+            restore.dump.map(|stage| drill::loader_id(self.id, stage)),
         ];
         if let Some(id) = temporary
             .into_iter()

@@ -21,8 +21,7 @@ use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::Volume;
 use crate::state::{Change, Operation, State, VolumeOperation, VolumeUser, slot_volumes};
 
-pub(super) const NO_LOAD_COMMAND: &str =
-    "the backup is a dump; give the service a command that loads it, with --backup-load";
+pub(super) const NO_LOAD_COMMAND: &str = "the backup is a dump; give the service a command that loads it, with --backup-load, and one that reads the result, with --backup-dump";
 
 /// A user's request for a restore or a drill.
 pub(crate) struct Request<'a> {
@@ -92,7 +91,7 @@ pub(crate) fn plan(
         _ => {}
     }
     let options = BackupOptions::of(&service.spec);
-    if snapshot.is_dump && options.load().is_none() {
+    if snapshot.is_dump && options.load().and(options.dump()).is_none() {
         return Err(Refusal(NO_LOAD_COMMAND.to_owned()));
     }
 

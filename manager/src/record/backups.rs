@@ -24,10 +24,13 @@ const PHASES: [(Phase, v2::RestorePhase); 5] = [
     (Phase::Ended, v2::RestorePhase::Ended),
 ];
 
-const DUMP_STAGES: [(DumpStage, stored::DumpStage); 4] = [
+const DUMP_STAGES: [(DumpStage, stored::DumpStage); 7] = [
     (DumpStage::Preparing, stored::DumpStage::Preparing),
     (DumpStage::Loading, stored::DumpStage::Loading),
     (DumpStage::Stopping, stored::DumpStage::Stopping),
+    (DumpStage::Restarting, stored::DumpStage::Restarting),
+    (DumpStage::Verifying, stored::DumpStage::Verifying),
+    (DumpStage::Finishing, stored::DumpStage::Finishing),
     (DumpStage::Loaded, stored::DumpStage::Loaded),
 ];
 

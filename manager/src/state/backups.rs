@@ -222,7 +222,36 @@ pub(crate) enum DumpStage {
     /// A temporary service runs on the empty copies.
     Loading,
     Stopping,
+    Restarting,
+    /// A second temporary service runs on the copies, to show that the data outlasts a task.
+    Verifying,
+    Finishing,
     Loaded,
+}
+
+impl DumpStage {
+    pub(crate) fn next(self) -> Self {
+        match self {
+            Self::Preparing => Self::Loading,
+            Self::Loading => Self::Stopping,
+            Self::Stopping => Self::Restarting,
+            Self::Restarting => Self::Verifying,
+            Self::Verifying => Self::Finishing,
+            Self::Finishing | Self::Loaded => Self::Loaded,
+        }
+    }
+
+    pub(crate) fn starts_service(self) -> bool {
+        matches!(self, Self::Preparing | Self::Restarting)
+    }
+
+    pub(crate) fn has_service(self) -> bool {
+        !self.starts_service() && self != Self::Loaded
+    }
+
+    pub(crate) fn verifies(self) -> bool {
+        matches!(self, Self::Restarting | Self::Verifying | Self::Finishing)
+    }
 }
 
 /// How far a restore has got.

@@ -148,6 +148,7 @@ fn a_failed_dump_leaves_no_backup_and_a_failed_load_changes_nothing() {
         site.ok("backup cancel shop_db");
     });
 
+    set("--backup-dump", "cat /rows/mark");
     let task = site.task("shop_db");
     for (command, error) in [
         ("cat >/rows/mark; exit 5", "code 5"),
@@ -210,11 +211,7 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
             "echo half >/rows/mark; exit 7",
             Some("may not have saved"),
         ),
-        (
-            "/rows/mark",
-            "echo >/rows/mark; exit",
-            Some("has overwritten"),
-        ),
+        ("/rows/mark", "echo >/rows/mark; exit", Some("empty again")),
         (
             "/dev/shm/mark",
             "cp /dev/shm/mark /saved; echo bye >/rows/log; exit",
@@ -222,12 +219,12 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
         ),
         (
             "/dev/shm/mark",
-            "echo bye >/rows/log; exit",
-            Some("left no data"),
+            "touch /rows/mark; seq 300000 >/rows/log; exit",
+            Some("empty again"),
         ),
         (
             "/dev/shm/mark",
-            "sleep 2; cp /dev/shm/mark /rows; exit",
+            "sleep 2; cp /dev/shm/mark /rows; exit 0",
             None,
         ),
     ] {
@@ -235,8 +232,9 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
             r#"--args=/bin/sh -c '(trap "{on_stop}" TERM; while :; do usleep 50000; done); exit $?'"#
         );
         let load = format!("--backup-load=cat >{file}");
+        let dump = "--backup-dump=cat /rows/mark";
         site.cluster
-            .skep(ON, &["service", "update", &server, &load, "shop_db"]);
+            .skep(ON, &["service", "update", &server, &load, dump, "shop_db"]);
         match error {
             Some(error) => site.fails("backup restore shop_db", error),
             None => drop(site.ok("backup restore shop_db")),

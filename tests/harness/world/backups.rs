@@ -62,6 +62,8 @@ pub(super) struct Oracle {
     installed: BTreeSet<RequestId>,
     /// The restores whose dump has been loaded.
     loaded: BTreeSet<RequestId>,
+    /// The task that has got the dump of each restore.
+    loaders: BTreeMap<RequestId, TaskId>,
     /// The backups on whose data the task of a drill has run, and those that the managers have called proven.
     drilled: BTreeSet<String>,
     proven: BTreeSet<String>,
@@ -351,7 +353,9 @@ impl World {
                 let running = Vec::from_iter(self.machines.get(&restore.node)?.running());
                 return match call {
                     BackupCall::Fetch(_) => oracle.fetch(*id, &restore, disks, &running),
-                    BackupCall::Load(_, task) => oracle.load(*id, &restore, running.contains(task)),
+                    BackupCall::Load(_, task) => {
+                        oracle.load(*id, &restore, *task, running.contains(task))
+                    }
                     BackupCall::InspectCheck(_, task) => {
                         oracle.inspect_drill(*id, &restore, disks, *task)
                     }

@@ -5,10 +5,11 @@ use std::time::Duration;
 use skep_proto::ids::TaskId;
 use skep_proto::wire::{self, v2};
 use skep_runtime::runtime::{Container, ExecPlan, Privileges, Process, Streams};
+use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::stream::{Consumer, Producer, Verdict};
+use super::stream::{CHUNK, Consumer, MAX_PRODUCER_SILENCE, Producer, Verdict};
 use super::{
     BackupError, Backups, Repository, blocking, listeners, origin, restic, snapshot, staging,
 };
@@ -24,7 +25,7 @@ esac
 exec /bin/sh -ec "$0""#;
 /// A load command gets no input for this long. If it fails meanwhile, it has loaded nothing, and can be repeated.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Bytes from the end of a command's error output that its failure quotes.
 const MAX_QUOTED: usize = 300;
 
@@ -148,6 +149,43 @@ pub(super) async fn save(
             producer,
         )
         .await
+}
+
+/// Runs a dump command, and returns the size of its output and its result.
+///
+/// It reads all of the output: PostgreSQL as a container's first process takes an orphaned `pg_dump` that is killed for a crash.
+pub(super) async fn measure(
+    backups: &Backups,
+    task: &[u8],
+    command: &str,
+) -> Result<(u64, Result<(), BackupError>), BackupError> {
+    let mut process = start(backups, task, command.to_owned(), Streams::Output).await?;
+    let mut output = process.output.take().ok_or_else(no_pipe)?;
+    let verdict = verdict(process, "dump");
+    let stalled = |_| BackupError::Refused("the dump command has stalled".to_owned());
+
+    let mut buffer = vec![0; CHUNK];
+    let mut bytes = 0;
+    loop {
+        match timeout(MAX_PRODUCER_SILENCE, output.read(&mut buffer))
+            .await
+            .map_err(stalled)?
+        {
+            Ok(0) => break,
+            Ok(count) => bytes += count as u64,
+            Err(error) => {
+                return Err(BackupError::Failed(format!(
+                    "cannot read the dump: {error}"
+                )));
+            }
+        }
+    }
+    Ok((
+        bytes,
+        timeout(MAX_PRODUCER_SILENCE, verdict)
+            .await
+            .map_err(stalled)?,
+    ))
 }
 
 /// Starts a load command, again and again while it fails at once, as it does until its database accepts connections.

@@ -14,7 +14,7 @@ use super::activity::Activity;
 /// The capacity of a pipe.
 pub(super) const CHUNK: usize = 64 << 10;
 /// A dump may wait for a lock.
-const MAX_PRODUCER_SILENCE: Duration = Duration::from_secs(600);
+pub(super) const MAX_PRODUCER_SILENCE: Duration = Duration::from_secs(600);
 /// A load reads nothing while the database builds an index.
 const MAX_CONSUMER_SILENCE: Duration = Duration::from_secs(2 * 3600);
 

@@ -15,7 +15,7 @@ use crate::decision::BackupOutput;
 use crate::plan::volumes::is_live;
 use crate::record::backups::millis;
 use crate::state::State;
-use crate::state::backups::{Part, Phase};
+use crate::state::backups::{DumpStage, Part, Phase};
 
 /// The first call repeats a failing load command only for this long, so that the user sees why the second one waits.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -78,11 +78,12 @@ impl BackupCalls {
     ) -> Result<BackupOutput, Status> {
         let (node, message) = node_restore(&state, id, Phase::Fetching)?;
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
-        let command = state
-            .service_named(&restore.service)
-            .and_then(|service| BackupOptions::of(&service.spec).load());
-        let command =
-            command.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
+        let commands = state.service_named(&restore.service).and_then(|service| {
+            let options = BackupOptions::of(&service.spec);
+            options.load().zip(options.dump())
+        });
+        let (command, dump_command) =
+            commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
 
         let mut start_timeout = restore.start_timeout;
         if is_retry {
@@ -101,6 +102,8 @@ impl BackupCalls {
                 command: command.to_owned()
             })),
             start_timeout_ms: millis(start_timeout),
+            dump_command: dump_command.to_owned(),
+            verify: restore.dump.is_some_and(DumpStage::verifies),
         });
         drop(state);
 

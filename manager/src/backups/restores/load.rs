@@ -1,4 +1,4 @@
-//! Has a dump loaded in a temporary service, and stops that. The copies then go the way of downloaded ones. Pure.
+//! Has a dump loaded in a temporary service, and verified in another. The copies then go the way of downloaded ones. Pure.
 
 use skep_proto::task::TaskState;
 
@@ -9,21 +9,21 @@ use crate::plan::attempt;
 use crate::state::backups::{DumpStage, Restore};
 
 impl Step<'_> {
-    pub(super) fn enter_stage(&self, stage: DumpStage) -> Restore {
+    pub(super) fn next_stage(&self) -> Restore {
         Restore {
-            dump: Some(stage),
-            obstacle: String::new(),
-            ..self.restore.clone()
+            dump: self.restore.dump.map(DumpStage::next),
+            fetch_time: self.fetch_time(),
+            ..self.enter(self.restore.phase)
         }
     }
 
-    pub(super) fn load(&mut self) -> Option<Restore> {
+    pub(super) fn load(&mut self, stage: DumpStage) -> Option<Restore> {
         let state = self.state;
-        let id = drill::loader_id(self.id);
-        if self.restore.dump == Some(DumpStage::Stopping) {
+        let id = drill::loader_id(self.id, stage);
+        if matches!(stage, DumpStage::Stopping | DumpStage::Finishing) {
             return match state.service(id) {
                 Some(_) => self.remove_service(id),
-                None => Some(self.enter_stage(DumpStage::Loaded)),
+                None => Some(self.next_stage()),
             };
         }
 
@@ -39,7 +39,7 @@ impl Step<'_> {
             let call = BackupCall::Load(self.id, task.id);
             return match self.call(call.clone()) {
                 Outcome::Pending => self.note_obstacle(call),
-                Outcome::Returned(_) => Some(self.enter_stage(DumpStage::Stopping)),
+                Outcome::Returned(_) => Some(self.next_stage()),
                 Outcome::Failed(error)
                     if task.status.state.ended() && task.status.state != TaskState::Complete =>
                 {
@@ -52,9 +52,11 @@ impl Step<'_> {
             };
         }
 
-        self.await_start(
-            task,
-            "a task on empty volumes did not become healthy in time, so the dump was not loaded",
-        )
+        let reason = if stage.verifies() {
+            "a task on the loaded data did not become healthy in time"
+        } else {
+            "a task on empty volumes did not become healthy in time, so the dump was not loaded"
+        };
+        self.await_start(task, reason)
     }
 }

@@ -1,6 +1,7 @@
 //! Restores of dumps, of bind mounts that other services use, and into another service.
 
 use super::*;
+use crate::state::backups::DumpStage;
 
 fn plan_from(world: &World, service: &str, snapshot: &Snapshot) -> Result<Restore, String> {
     let request = switch::Request {
@@ -40,7 +41,8 @@ fn create_other(world: &mut World, mounts: &[&str]) {
 
 #[test]
 fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() {
-    for loads in [true, false] {
+    for failing in [None, Some(DumpStage::Loading), Some(DumpStage::Verifying)] {
+        let loads = failing.is_none();
         let mut world = new_world();
         let dump = Snapshot {
             is_dump: true,
@@ -51,30 +53,34 @@ fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() 
             switch::NO_LOAD_COMMAND
         );
         world.update("app", |spec| {
-            drop(
-                spec.labels
-                    .insert("skep.backup-load".to_owned(), "psql".to_owned()),
-            )
+            for label in ["skep.backup-load", "skep.backup-dump"] {
+                spec.labels.insert(label.to_owned(), "sql".to_owned());
+            }
         });
         let before = running(&world);
         fetch(&mut world, &dump);
-        elect_from_snapshot(&mut world);
 
-        let loader = drill::loader_id(RESTORE);
-        let call = BackupCall::Load(RESTORE, world.state.tasks_of(loader).next().unwrap().id);
-        end(
-            &mut world,
-            call,
-            loads
+        for stage in [DumpStage::Loading, DumpStage::Verifying] {
+            elect_from_snapshot(&mut world);
+            // The time of the load must not count against the start of the next task.
+            world.run(600);
+            let loader = drill::loader_id(RESTORE, stage);
+            let call = BackupCall::Load(RESTORE, world.state.tasks_of(loader).next().unwrap().id);
+            let succeeds = failing != Some(stage);
+            let result = succeeds
                 .then_some(BackupOutput::Done)
-                .ok_or(ErrorKind::Refused),
-        );
-        world.run(10);
-        assert!(world.state.service(loader).is_none());
-        assert_eq!(running(&world), before);
+                .ok_or(ErrorKind::Refused);
+            end(&mut world, call, result);
+            world.run(10);
+            assert!(world.state.service(loader).is_none());
+            assert_eq!(running(&world), before);
+            if !succeeds {
+                break;
+            }
+            fetched(&mut world);
+        }
 
         if loads {
-            fetched(&mut world);
             install(&mut world);
         }
         assert_eq!(finish(&mut world).is_empty(), loads);

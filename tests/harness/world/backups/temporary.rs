@@ -102,14 +102,18 @@ impl Oracle {
         &mut self,
         id: RequestId,
         restore: &NodeRestore,
+        task: TaskId,
         is_running: bool,
     ) -> Response {
-        if !is_running && !self.loaded.contains(&id) {
+        if !is_running && !self.loaded.contains(&id) && self.loaders.get(&id) != Some(&task) {
             return failure(ErrorKind::Other, "the task is not running");
         }
         let is_broken = restore.backup.ends_with(['1', '4', '7']);
         if !is_broken {
-            self.loaded.insert(id);
+            // The data counts once a second task has found it.
+            if *self.loaders.entry(id).or_insert(task) != task {
+                self.loaded.insert(id);
+            }
         } else if self.bug != Some(BackupBug::IgnoresFailedLoad) {
             return failure(ErrorKind::Refused, "the load command has failed");
         }

@@ -1,9 +1,10 @@
 //! Makes the new copies of a restore from a dump: a temporary task starts on empty ones, and a command in it loads the dump.
 //!
 //! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and then why it has failed. The file
-//! `loaded` says that it has succeeded.
+//! `saved` says that it has succeeded, and `loaded` that a second task has found the data.
 
 mod servers;
+mod verify;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -24,19 +25,16 @@ use super::{FETCHED, Restore, exists, sync};
 use crate::backups::{
     BackupError, Repository, blocking, create_private, dump, listeners, origin, remove, snapshot,
 };
+use verify::DumpSizes;
 use writes::Content;
 
 const LOADING: &str = "loading";
 const LOADED: &str = "loaded";
-/// No compaction at a stop shrinks the data by this factor. Files that are so much smaller than the dump are only a log or the
-/// like.
-const MAX_SHRINKAGE: u64 = 100;
-/// From this size they count as data all the same, because a column store may compress a large dump even more.
-const MAX_LOG_BYTES: u64 = 1 << 20;
+const SAVED: &str = "saved";
 
 /// A dump that the load command has accepted.
 struct Streamed {
-    bytes: u64,
+    sizes: DumpSizes,
     /// What the copies held before.
     before: Content,
     origins: BTreeMap<String, u64>,
@@ -82,6 +80,9 @@ impl Restore {
     }
 
     pub(super) fn prepare_load(&self) -> Result<BTreeMap<String, String>, BackupError> {
+        if exists(&self.directory.join(SAVED)) {
+            return Ok(self.load_copies());
+        }
         self.prepare()?;
         for source in self.sources.keys().filter(|source| is_bind(source)) {
             let copy = self.downloaded(source);
@@ -101,6 +102,9 @@ impl Restore {
     /// call, such as that of a new leader, waits for its turn and gets the result.
     pub(crate) async fn load(self, request: v2::LoadDumpRequest) -> Result<(), BackupError> {
         let work = tokio::spawn(async move {
+            if request.verify {
+                return self.verify(request).await;
+            }
             if self.step(Self::has_loaded).await? {
                 return Ok(());
             }
@@ -113,7 +117,7 @@ impl Restore {
             })?;
             let start_timeout = Duration::from_millis(request.start_timeout_ms);
             let streamed = tokio::select! {
-                streamed = self.stream(&repository, &request.snapshot, &command, start_timeout) => streamed,
+                streamed = self.stream(&repository, &request.snapshot, &command, &request.dump_command, start_timeout) => streamed,
                 // The leader knows better why a task has ended.
                 _ = container.wait() => Err(BackupError::Failed("the load has not finished".to_owned())),
             };
@@ -130,7 +134,7 @@ impl Restore {
 
     /// Returns whether an earlier attempt has succeeded, or its error.
     fn has_loaded(&self) -> Result<bool, BackupError> {
-        if exists(&self.directory.join(LOADED)) {
+        if exists(&self.directory.join(SAVED)) {
             return Ok(true);
         }
         match fs::read_to_string(self.directory.join(LOADING)) {
@@ -171,6 +175,7 @@ impl Restore {
         repository: &Repository<'_>,
         id: &str,
         command: &v2::TaskCommand,
+        dump_command: &str,
         start_timeout: Duration,
     ) -> Result<Streamed, BackupError> {
         let stored = repository.snapshot(id).await?;
@@ -186,13 +191,18 @@ impl Restore {
             counter.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }));
 
+        // It may fail, for example because only the load creates the database.
+        let (empty, _) = dump::measure(&self.backups, &command.task, dump_command).await?;
         let before = self.step(Self::content).await?;
         self.step(|restore| restore.mark(LOADING)).await?;
         repository
             .read_stream(id, snapshot::DUMP_FILE, consumer, self.is_drill)
             .await?;
         Ok(Streamed {
-            bytes: bytes.load(Ordering::Relaxed),
+            sizes: DumpSizes {
+                empty,
+                stored: bytes.load(Ordering::Relaxed),
+            },
             before,
             origins,
         })
@@ -206,7 +216,7 @@ impl Restore {
         streamed: Streamed,
     ) -> Result<(), BackupError> {
         let Streamed {
-            bytes,
+            sizes,
             before,
             origins,
         } = streamed;
@@ -222,10 +232,10 @@ impl Restore {
 
         let restore = self.clone();
         let running = container.clone();
-        let (loaded, mut discarded) = blocking(move || {
+        let mut discarded = blocking(move || {
             let discarded = writes::discarded(&running, layer, &restore.load_paths()?);
-            writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
-            Ok((restore.content()?, discarded))
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), sizes.stored)?;
+            Ok(discarded)
         })
         .await?;
 
@@ -235,8 +245,8 @@ impl Restore {
         blocking(move || {
             // The server may have saved its data only now.
             discarded.retain(writes::Discarded::exists);
-            writes::check_none_in(&discarded, &restore.directory.join(LOADING), bytes)?;
-            restore.check_has_data(&before, &loaded, bytes)?;
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), sizes.stored)?;
+            restore.check_has_data(&before)?;
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;
                 if let Some(time_ms) = origins.get(restore.stored(&source)) {
@@ -244,28 +254,16 @@ impl Restore {
                 }
                 sync(&path)?;
             }
-            restore.mark(LOADED)
+            restore.save_sizes(sizes)
         })
         .await
     }
 
-    /// Fails if the dump has stayed in memory, or if the service has overwritten what was `loaded` with its own empty state.
-    fn check_has_data(
-        &self,
-        before: &Content,
-        loaded: &Content,
-        dump_bytes: u64,
-    ) -> Result<(), BackupError> {
-        let saved = self.content()?.bytes_since(before);
-        let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
-        if saved < loaded.bytes_since(before).min(dump_bytes) / MAX_SHRINKAGE {
-            return Err(BackupError::Refused(format!(
-                "the service has overwritten the loaded data in {sources} when it stopped; load the dump through the server, not into its files"
-            )));
-        }
-        if saved > MAX_LOG_BYTES.min(dump_bytes / MAX_SHRINKAGE) {
+    fn check_has_data(&self, before: &Content) -> Result<(), BackupError> {
+        if self.content()?.has_writes_since(before) {
             return Ok(());
         }
+        let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
         Err(BackupError::Refused(format!(
             "the load command has left no data in {sources}; mount a named volume at the directory in which the service keeps its data"
         )))

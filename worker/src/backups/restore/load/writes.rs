@@ -1,6 +1,6 @@
 //! Finds out where a load has written. Its exit code does not say that the data is in the new copies. Blocks.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::fs::Metadata;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
@@ -27,19 +27,14 @@ const SCRATCH: [&str; 8] = [
 /// A database may compress its data to this fraction of the dump. Less is taken for a status file or the like.
 const MAX_COMPRESSION: u64 = 20;
 
-/// The size of each file in the new copies, by a stamp that changes with each write. That needs no clock, which on a share is
+/// A stamp for each file in the new copies, which changes with each write. That needs no clock, which on a share is
 /// that of the server.
 #[derive(Default)]
-pub(super) struct Content(HashMap<u64, u64>);
+pub(super) struct Content(HashSet<u64>);
 
 impl Content {
-    /// Returns the size of the files that have been written since `before`.
-    pub(super) fn bytes_since(&self, before: &Self) -> u64 {
-        let written = self
-            .0
-            .iter()
-            .filter(|(stamp, _)| !before.0.contains_key(stamp));
-        written.fold(0, |total, (_, size)| total.saturating_add(*size))
+    pub(super) fn has_writes_since(&self, before: &Self) -> bool {
+        !self.0.is_subset(&before.0)
     }
 }
 
@@ -64,7 +59,7 @@ pub(super) fn content(copies: &[PathBuf]) -> Result<Content, BackupError> {
             let mut hasher = DefaultHasher::new();
             let size = file.about.len();
             (copy, &file.path, size, changed(&file.about)).hash(&mut hasher);
-            content.0.insert(hasher.finish(), size);
+            content.0.insert(hasher.finish());
         });
         walked.map_err(|error| BackupError::files("read", copy, &error))?;
     }
