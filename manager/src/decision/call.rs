@@ -70,7 +70,10 @@ pub enum Call {
 
 /// Identifies a call. A running call is not cancelled when only its other arguments change.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[expect(missing_docs, reason = "see the variants of `Call`")]
+#[cfg_attr(
+    feature = "testing",
+    expect(missing_docs, reason = "see the variants of `Call`")
+)]
 pub enum CallId {
     Pull(Pull),
     CopyImage(Digest, NodeId),
