@@ -252,6 +252,48 @@ fn a_dump_of_mariadb_under_writes_passes_its_drill() {
     );
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
+    const REDIS: Database = Database {
+        image: "localhost/redis:1",
+        archive: || {
+            image(
+                REDIS.image,
+                &[
+                    "redis-server",
+                    "redis-tools",
+                    "dash",
+                    "coreutils",
+                    "busybox-static",
+                ],
+            )
+        },
+        start: r#"exec redis-server --dir /rows --logfile log --save "$SAVE""#,
+        check: "redis-cli get answer",
+    };
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
+    REDIS.load(&site);
+    REDIS.create(&site, "db", "--update-monitor 1s");
+    site.configure("");
+    let update = |flag| site.cluster.skep(ON, &["service", "update", flag, "db"]);
+    update("--backup-load=redis-cli -e");
+    update(
+        "--backup-dump=keys=$(redis-cli -e --scan); for key in $keys; do echo set $key $(redis-cli get $key); done",
+    );
+    site.exec(
+        ON,
+        "db",
+        "until redis-cli set answer 42; do sleep 0.1; done",
+    );
+    site.back_up("db");
+    site.fails("backup restore db", "empty again");
+
+    update("--env-add=SAVE=60 1");
+    site.ok("backup restore db");
+    assert_eq!(site.exec(ON, "db", REDIS.check), "42");
+}
+
 fn dump_passes_its_drill(database: &Database, dump: &str, load: &str) {
     let site = Site::new(Cluster::up(SKEP, 1, 0), &conda_restic());
     database.start_writing(&site);
