@@ -202,13 +202,20 @@ fn changed_features_are_tested_as_far_as_the_time_allows() {
     repository.run("touch slow_78.rs");
     repository.commit();
 
-    for (seconds, expected) in [(1000, 11), (-1, 3)] {
-        let report = repository.run(&format!("SLOW_TESTS=280 .ci/slow-share --within {seconds}"));
+    let report = repository.run("SLOW_TESTS=280 .ci/slow-share --within -1");
+    assert!(report.contains("SKIPPED share"), "{report}");
+    assert!(repository.take_calls().is_empty());
+
+    // Bash starts its clock at `SECONDS`, so one second is over after the first tests.
+    for (seconds, expected) in [(1000, 11), (1, 3)] {
+        let report = repository.run(&format!(
+            "SECONDS=1 SLOW_TESTS=280 .ci/slow-share --within {seconds}"
+        ));
 
         let calls = repository.take_calls().join(" ");
         assert!(calls.contains("slow_78::"), "{calls}");
         assert_eq!(calls.matches("::case").count(), expected, "{calls}");
-        assert_eq!(report.contains("SKIPPED 8"), seconds < 0, "{report}");
+        assert_eq!(report.contains("SKIPPED 8"), seconds == 1, "{report}");
     }
 }
 
