@@ -31,6 +31,9 @@ const REST_INTERVAL: Duration = Duration::from_secs(3);
 /// At rest, a namespace has its turn only in one of this many passes. The turns are the largest cost of an idle node, and
 /// find only the few changes of which the kernel does not notify.
 const REST_PERIOD: usize = 10;
+/// A turn reads the entries of a network, so that period is counted once for each this many remote addresses, up to a limit.
+const ADDRESSES_PER_PERIOD: usize = 32;
+const MAX_REST_PERIODS: usize = 10;
 /// The node's namespace is checked at least once in this many turns, and in each turn at rest.
 const HOST_PERIOD: u64 = 5;
 /// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
@@ -90,8 +93,9 @@ impl Checks {
         self.outdated.extend(namespaces.chain([Ns::Host]));
     }
 
-    /// Adds the namespaces that are due, and forgets those that are not in `all`.
-    fn schedule(&mut self, changes: Changes, all: &BTreeSet<Ns>) {
+    /// Adds the namespaces that are due, and forgets those that are not in `all`. The largest network has `addresses` on
+    /// other nodes.
+    fn schedule(&mut self, changes: Changes, all: &BTreeSet<Ns>, addresses: usize) {
         self.pending.extend(changes.namespaces);
         self.pending.extend(self.outdated.iter().cloned());
         if changes.all {
@@ -106,7 +110,8 @@ impl Checks {
             0
         };
         self.is_at_rest = self.quiet_passes > all.len();
-        if self.is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD) {
+        let periods = (addresses / ADDRESSES_PER_PERIOD).clamp(1, MAX_REST_PERIODS);
+        if self.is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD * periods) {
             return;
         }
 
@@ -224,7 +229,7 @@ mod tests {
                 namespaces: changed.into_iter().collect(),
                 ..Changes::default()
             };
-            checks.schedule(changes, &all);
+            checks.schedule(changes, &all, 8);
             std::mem::take(&mut checks.pending)
         };
 

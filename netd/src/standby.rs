@@ -10,7 +10,7 @@
 //! - After 1 s without a heartbeat, or when its input closes, it gets each task's DNS sockets from the supervisor and
 //!   answers on them. It stops at the next heartbeat. The daemon and the standby process may read the same socket for a
 //!   moment; either gives a valid response.
-//! - It sends a beacon to up to 16 peers each second. While the daemon is silent, it stops doing so once a backend on
+//! - It sends a beacon to four of up to 16 peers each second. While the daemon is silent, it sends to all, until a backend on
 //!   the node has exited. Peers report the beacons of a silent node, and the leader ends that node's grace after 3 s
 //!   without one.
 //! - In place of the beacon it then sends an exit notice for each such backend. Peers pass that on, and the leader

@@ -1,5 +1,6 @@
 //! The sockets that netd keeps open in one namespace, and the steps that need no others.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, OnceLock};
@@ -8,6 +9,7 @@ use netlink_sys::Socket;
 use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
+use super::neighbour::EntryChange;
 use super::{blocking, link, neighbour, netns, nft, route, socket, sysctl, wireguard};
 use crate::step::Step;
 
@@ -20,6 +22,8 @@ pub(super) struct NetlinkHandle {
     pub(super) netfilter_port: OnceLock<u32>,
     /// Its id in notifications, once it is watched; `None` for the node's namespace.
     pub(super) id: OnceLock<Option<i32>>,
+    /// Our own changes since the notifications were last read.
+    pub(super) own_entries: Mutex<BTreeSet<EntryChange>>,
 }
 
 /// Runs a step that concerns only one namespace.
@@ -28,6 +32,10 @@ pub(super) async fn other_step(
     handle: &socket::Handle,
     step: &Step,
 ) -> io::Result<()> {
+    if netlink.id.get().is_some() {
+        netlink.own_entries.lock().extend(EntryChange::of(step));
+    }
+
     let index = |dev| link::index_of(handle, dev);
     match step {
         Step::AddSharedPort { mtu } => link::add_shared_port(handle, *mtu).await,
@@ -94,6 +102,7 @@ impl NetlinkHandle {
             netfilter: OnceCell::new(),
             netfilter_port: OnceLock::new(),
             id: OnceLock::new(),
+            own_entries: Mutex::default(),
         }
     }
 

@@ -198,7 +198,10 @@ impl LinuxKernel {
                 Some(id) => {
                     let own = handle.netfilter_port.get().copied();
                     let mut ports = found.sources.range((*id, None)..=(*id, Some(u32::MAX)));
+                    let own_entries = std::mem::take(&mut *handle.own_entries.lock());
+                    let entries = found.entries.get(id);
                     ports.any(|(_, port)| port.is_none() || *port != own)
+                        || entries.is_some_and(|entries| !entries.is_subset(&own_entries))
                 }
                 // Its earlier changes were not recognised.
                 None => {

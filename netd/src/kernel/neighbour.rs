@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
+use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
@@ -12,11 +12,52 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
 use super::socket::{Handle, change, dump};
 use crate::names::Mac;
-use crate::step::{Forwarding, NamespaceSnapshot, Neighbour};
+use crate::step::{Forwarding, NamespaceSnapshot, Neighbour, Step};
 
 const PUT: u16 = NLM_F_CREATE | NLM_F_REPLACE;
 /// NUD_NOARP and NUD_REACHABLE, which suit both bridge and VXLAN. A bridge treats a permanent entry as its own address.
 const STATIC: u16 = 0x40 | 0x02;
+
+/// What a notification says about an entry.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum EntryChange {
+    PutForwarding(Mac, Option<IpAddr>),
+    DropForwarding(Mac),
+    PutNeighbour(IpAddr, Mac),
+    DropNeighbour(IpAddr),
+}
+
+impl EntryChange {
+    /// Returns the notifications that a step causes.
+    pub(super) fn of(step: &Step) -> Vec<Self> {
+        match step {
+            Step::PutForwarding(entry) => [None, entry.remote]
+                .map(|remote| Self::PutForwarding(entry.mac, remote))
+                .into(),
+            Step::DropForwarding(entry) => vec![Self::DropForwarding(entry.mac)],
+            Step::PutNeighbour(entry) => vec![Self::PutNeighbour(entry.address.into(), entry.mac)],
+            Step::DropNeighbour(entry) => vec![Self::DropNeighbour(entry.address.into())],
+            _ => Vec::new(),
+        }
+    }
+
+    pub(super) fn parse(message: &[u8]) -> Option<Self> {
+        let (is_put, entry) = match NetlinkMessage::deserialize(message).ok()?.payload {
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewNeighbour(entry)) => (true, entry),
+            NetlinkPayload::InnerMessage(RouteNetlinkMessage::DelNeighbour(entry)) => {
+                (false, entry)
+            }
+            _ => return None,
+        };
+        let (mac, address) = parts(&entry);
+        Some(match (entry.header.family, is_put) {
+            (AddressFamily::Bridge, true) => Self::PutForwarding(mac?, address),
+            (AddressFamily::Bridge, false) => Self::DropForwarding(mac?),
+            (_, true) => Self::PutNeighbour(address?, mac?),
+            (_, false) => Self::DropNeighbour(address?),
+        })
+    }
+}
 
 pub(super) async fn put_forwarding(
     handle: &Handle,

@@ -2,7 +2,7 @@
 //!
 //! Two sockets in the node's namespace receive those of all namespaces, each tagged with the namespace's id.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
@@ -13,14 +13,19 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
+use socket2::{SockFilter, SockRef};
 use tokio::io::unix::AsyncFd;
 
+use super::neighbour::EntryChange;
 use super::socket::{Handle, change, get};
 
 /// RTNLGRP_LINK, _NEIGH, _TC, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
 const ROUTE_GROUPS: [u32; 7] = [1, 3, 4, 5, 7, 8, 24];
 /// NFNLGRP_NFTABLES.
 const NFTABLES_GROUP: u32 = 7;
+/// Where a message has its type, and one about a neighbour its state.
+const KIND_OFFSET: u32 = 4;
+const STATE_OFFSET: u32 = 24;
 /// Holds the notifications of some hundred container starts.
 const BUFFER: usize = 8 * 1024 * 1024;
 /// The pause after the first notification, so that a script's next commands are handled with it.
@@ -40,6 +45,8 @@ pub(super) struct Notifications {
     pub(super) lost: bool,
     /// The namespace of each, and for nftables the netlink port that made the change.
     pub(super) sources: BTreeSet<(Option<i32>, Option<u32>)>,
+    /// Those of FDB and ARP entries instead, which do not say who made the change.
+    pub(super) entries: BTreeMap<Option<i32>, BTreeSet<EntryChange>>,
 }
 
 /// Opens a socket for these groups of all namespaces that have an id in the calling thread's.
@@ -57,10 +64,30 @@ pub(super) fn open(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
 
 /// Opens the sockets for [`Watcher::new`] in the calling thread's namespace.
 pub(super) fn subscribe() -> io::Result<(Socket, Socket)> {
-    Ok((
-        open(NETLINK_ROUTE, &ROUTE_GROUPS)?,
-        open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?,
-    ))
+    let route = open(NETLINK_ROUTE, &ROUTE_GROUPS)?;
+    SockRef::from(&route).attach_filter(&without_learned_neighbours())?;
+    Ok((route, open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?))
+}
+
+/// Returns a socket filter that drops ordinary ARP results and their expiry. Every peer causes several of them a minute.
+fn without_learned_neighbours() -> [SockFilter; 9] {
+    // Classic BPF loads in network byte order. A jump counts the instructions to skip.
+    let load = |offset| SockFilter::new(0x28, 0, 0, offset);
+    let if_equal = |value: u16, yes, no| SockFilter::new(0x15, yes, no, value.to_be().into());
+    let if_any = |bits: u16, yes, no| SockFilter::new(0x45, yes, no, bits.to_be().into());
+    let keep = |bytes| SockFilter::new(0x06, 0, 0, bytes);
+    [
+        load(KIND_OFFSET),
+        if_equal(libc::RTM_NEWNEIGH, 0, 2),
+        load(STATE_OFFSET),
+        if_any(libc::NUD_PERMANENT | libc::NUD_NOARP, 4, 3),
+        if_equal(libc::RTM_DELNEIGH, 0, 3),
+        load(STATE_OFFSET),
+        // A permanent entry that is deleted has the state "failed".
+        if_equal(libc::NUD_STALE, 0, 1),
+        keep(0),
+        keep(u32::MAX),
+    ]
 }
 
 /// Returns the id of the namespace `fd` in the namespace of `host`, after assigning one if it has none.
@@ -141,10 +168,10 @@ pub(super) fn receive(socket: &Socket, head: &mut [u8]) -> nix::Result<Option<i3
     }))
 }
 
-/// Reads notifications until the socket would block. Only their headers matter, so the rest is discarded.
+/// Reads notifications until the socket would block. The end of a long one is discarded.
 fn drain(socket: &Socket, is_nftables: bool, found: &mut Notifications) -> io::Result<()> {
     for _ in 0..MAX_MESSAGES {
-        let mut head = [0; 32];
+        let mut head = [0; 256];
         let id = match receive(socket, &mut head) {
             Ok(id) => id,
             Err(Errno::ENOBUFS) => {
@@ -156,16 +183,11 @@ fn drain(socket: &Socket, is_nftables: bool, found: &mut Notifications) -> io::R
         if is_nftables {
             let port = u32::from_ne_bytes([head[12], head[13], head[14], head[15]]);
             found.sources.insert((id, Some(port)));
-        } else if !is_learned_neighbour(&head) {
+        } else if let Some(change) = EntryChange::parse(&head) {
+            found.entries.entry(id).or_default().insert(change);
+        } else {
             found.sources.insert((id, None));
         }
     }
     Ok(())
-}
-
-/// Returns whether a message reports an ordinary ARP result, which every busy namespace produces.
-fn is_learned_neighbour(head: &[u8; 32]) -> bool {
-    let kind = u16::from_ne_bytes([head[4], head[5]]);
-    let state = u16::from_ne_bytes([head[24], head[25]]);
-    kind == libc::RTM_NEWNEIGH && state & (libc::NUD_PERMANENT | libc::NUD_NOARP) == 0
 }

@@ -7,8 +7,7 @@ use crate::reconcile::Netd;
 use crate::step::Tunnel;
 
 impl<K: Kernel> Netd<K> {
-    /// Changes only the entries that differ, without a dump of all of them. Returns whether that was enough. The kernel's
-    /// notifications bring a repair pass, which compares the rest.
+    /// Changes only the entries that differ, without a dump of all of them. Returns whether that was enough.
     pub(crate) async fn update_entries(
         &self,
         ns: &Ns,

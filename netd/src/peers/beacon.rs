@@ -25,6 +25,8 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const LIFETIME: Duration = Duration::from_millis(2500);
 /// The report of one peer is enough for the managers.
 const MAX_PEERS: usize = 16;
+/// While the daemon runs and no backend has exited, those peers take turns.
+const PEERS_PER_TURN: usize = 4;
 /// How long an exit notice counts. A standby process whose last task has exited sends it only once.
 pub(super) const NOTICE_LIFETIME: Duration = Duration::from_secs(5);
 
@@ -116,7 +118,17 @@ impl Beacons {
             .collect()
     }
 
-    /// Returns the frames to send. The standby process has seen the exits of `exited` by itself.
+    /// Returns the frames to send while the daemon runs.
+    pub(crate) fn frames_in_turn(&mut self) -> Vec<(NetworkId, [u8; LEN])> {
+        let mut frames = self.frames(&BTreeSet::new());
+        if self.exited.is_empty() {
+            frames.truncate(PEERS_PER_TURN);
+            self.receivers.rotate_left(frames.len());
+        }
+        frames
+    }
+
+    /// Returns the frames for all peers. The standby process has seen the exits of `exited` by itself.
     pub(crate) fn frames(&self, exited: &BTreeSet<TaskId>) -> Vec<(NetworkId, [u8; LEN])> {
         let has_exited =
             |task: &u128| self.exited.contains(task) || exited.contains(&TaskId::new(*task));

@@ -503,7 +503,7 @@ impl Monitor {
         for (index, path) in self.paths.values_mut().enumerate() {
             let was_reachable = path.status == Status::Reachable;
             path.expire(self.now);
-            if was_reachable && path.status != Status::Reachable {
+            if was_reachable && path.status != Status::Reachable && !path.is_unused {
                 // Its cause may have cut other paths too. Every node notices a dead peer, so each looks only once.
                 self.is_at_rest = false;
                 self.busy_until = self.busy_until.max(self.now + sweep);

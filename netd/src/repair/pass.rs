@@ -73,7 +73,9 @@ impl<'a, K: Kernel> Pass<'a, K> {
             .chain(&self.due)
             .cloned()
             .collect();
-        self.inner.checks.schedule(changes, &all);
+        let goals = self.inner.networks.values();
+        let addresses = goals.map(|goal| goal.neighbours.len()).max().unwrap_or(0);
+        self.inner.checks.schedule(changes, &all, addresses);
         let pinned = self.pin(&all).await;
         self.repairs
             .failures

@@ -23,6 +23,7 @@ use crate::dns::{self, Directory, Forwarder, Upstream};
 use crate::kernel::{Kernel, LinuxKernel};
 use crate::names::{network_ns, task_ns};
 use crate::peers::beacon::{self, Beacons};
+use crate::peers::frame::LEN;
 use crate::reconcile::Config;
 
 /// The silence of the daemon after which this process answers. Clients repeat a query only after 5 s.
@@ -103,7 +104,8 @@ pub async fn run(
                 if sent_at.elapsed() + BEACON_MARGIN >= beacon::INTERVAL {
                     sent_at = Instant::now();
                     ticks.reset_after(beacon::INTERVAL + BEACON_MARGIN);
-                    sender.send(&node.kernel, &BTreeSet::new()).await;
+                    let frames = sender.beacons.frames_in_turn();
+                    sender.send(&node.kernel, frames).await;
                 }
             }
             () = sleep_until(takeover_at), if takeover.is_none() => takeover = Some(Takeover::start(&node)),
@@ -111,7 +113,8 @@ pub async fn run(
                 // Read first, so that the last exit is sent before this process ends.
                 let is_idle = takeover.as_mut().is_some_and(Takeover::is_idle);
                 let exited = takeover.as_ref().map(|takeover| takeover.exited.lock().clone());
-                sender.send(&node.kernel, &exited.unwrap_or_default()).await;
+                let frames = sender.beacons.frames(&exited.unwrap_or_default());
+                sender.send(&node.kernel, frames).await;
                 if !has_daemon && (is_idle || succession.has_happened().await) {
                     break;
                 }
@@ -208,8 +211,8 @@ impl BeaconSender {
     }
 
     /// A beacon that cannot be sent is left out. Its socket is opened again for the next.
-    async fn send(&mut self, kernel: &LinuxKernel, exited: &BTreeSet<TaskId>) {
-        for (network, frame) in self.beacons.frames(exited) {
+    async fn send(&mut self, kernel: &LinuxKernel, frames: Vec<(NetworkId, [u8; LEN])>) {
+        for (network, frame) in frames {
             let socket = match self.sockets.remove(&network) {
                 Some(socket) => Some(socket),
                 None => open_socket(kernel, network).await,

@@ -204,6 +204,39 @@ fn randomly_damaged_objects_are_restored_under_traffic() {
 }
 
 #[test]
+fn own_entries_and_arp_results_bring_no_check_but_the_entries_of_others_do() {
+    run(|place| async {
+        let mut world = busy_node(place).await;
+        let path = world.network_path(0, NET);
+        let has_changed = async |world: &World| {
+            let changes = world.nodes[0]
+                .kernel
+                .changes(std::time::Duration::from_millis(300))
+                .await;
+            let ns = skep_netd::names::network_ns(&NET.to_string());
+            changes.unwrap().namespaces.contains(&ns)
+        };
+        // The kernel reports the carrier of a new link up to a second later.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        until("the node is at rest", async || !has_changed(&world).await).await;
+
+        world.add_endpoint(NET, 3, WEB, 1);
+        world.apply().await;
+        assert!(!has_changed(&world).await);
+
+        let entry = "192.0.2.1 dev br0 lladdr 02:00:00:00:00:01";
+        for (script, is_change) in [
+            (format!("ip neigh add {entry} nud stale"), false),
+            (format!("ip neigh replace {entry} nud permanent"), true),
+            (format!("ip neigh del {entry}"), true),
+        ] {
+            world.inside(&path, &script).await;
+            assert_eq!(has_changed(&world).await, is_change, "{script}");
+        }
+    });
+}
+
+#[test]
 fn an_intact_node_and_the_rules_of_others_are_left_alone() {
     run(|place| async {
         let mut world = busy_node(place).await;

@@ -281,6 +281,25 @@ fn beacons_name_the_backends_that_have_exited() {
     );
 }
 
+#[test]
+fn peers_take_turns_at_beacons_but_all_hear_of_an_exit() {
+    use crate::peers::beacon::Beacons;
+
+    let view = |first: u16| View {
+        nodes: (1..50).map(node).collect(),
+        networks: vec![network(&Vec::from_iter(
+            (first..50).map(|peer| (peer.into(), WEB, peer)),
+        ))],
+        ..View::default()
+    };
+    let mut beacons = Beacons::of(&view(2), &view(2), node(2).id);
+    let sent = Vec::from_iter((0..4).flat_map(|_| beacons.frames_in_turn()));
+    assert_eq!(sent, beacons.frames(&[].into()));
+
+    let mut notices = Beacons::of(&view(2), &view(3), node(2).id);
+    assert_eq!(notices.frames_in_turn().len(), 16);
+}
+
 fn at_rest(peers: u16) -> Bench {
     let tasks = Vec::from_iter((2..peers + 2).map(|peer| (peer.into(), WEB, peer)));
     let mut bench = Bench::of(&tasks);
