@@ -52,13 +52,18 @@ impl Cluster {
     /// # Panics
     /// When the lab cannot be made.
     pub fn bare_with(program: &str, nodes: usize, args: &[&str]) -> Self {
-        Self::in_turn(program, nodes, args, MachineLock::shared())
+        Self::in_turn(program, (nodes, 0), args, MachineLock::shared())
     }
 
-    fn in_turn(program: &str, nodes: usize, args: &[&str], turn: MachineLock) -> Self {
+    fn in_turn(
+        program: &str,
+        (managers, workers): (usize, usize),
+        args: &[&str],
+        turn: MachineLock,
+    ) -> Self {
         let number = LABS.fetch_add(1, Ordering::Relaxed);
         let name = format!("test-{}-{number}", std::process::id());
-        let mut options = LabOptions::new(&name, nodes, 0).expect("options of the lab");
+        let mut options = LabOptions::new(&name, managers, workers).expect("options of the lab");
         options.program = program.into();
         options.daemon.program = program.into();
         options
@@ -71,7 +76,7 @@ impl Cluster {
             program: program.into(),
             _turn: turn,
         };
-        for number in 1..=nodes {
+        for number in 1..=managers + workers {
             cluster.until("the daemon listens", || cluster.listens(&node(number)));
         }
         cluster
@@ -98,7 +103,8 @@ impl Cluster {
     /// # Panics
     /// When it cannot be made.
     pub fn alone(program: &str, managers: usize, workers: usize) -> Self {
-        Self::bare_alone(program, managers + workers).founded(managers, workers)
+        Self::in_turn(program, (managers, workers), &[], MachineLock::alone())
+            .founded(managers, workers)
     }
 
     /// As [`Self::bare`], with the machine to itself like [`Self::alone`].
@@ -106,7 +112,7 @@ impl Cluster {
     /// # Panics
     /// When the lab cannot be created.
     pub fn bare_alone(program: &str, nodes: usize) -> Self {
-        Self::in_turn(program, nodes, &[], MachineLock::alone())
+        Self::in_turn(program, (nodes, 0), &[], MachineLock::alone())
     }
 
     /// Makes a cluster of bare machines: managers, then workers, all ready.

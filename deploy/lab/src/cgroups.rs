@@ -148,6 +148,21 @@ pub(crate) fn make_machine(all: &[Hierarchy], lab: &str, machine: &str) -> Resul
     Ok(())
 }
 
+/// Gives a machine `weight` times the CPU time of another while the host is busy.
+pub(crate) fn set_weight(all: &[Hierarchy], lab: &str, machine: &str, weight: usize) {
+    for hierarchy in all {
+        let (file, usual) = match hierarchy.kind {
+            Version::V1(_) => ("cpu.shares", 1024),
+            Version::V2 => ("cpu.weight", 100),
+        };
+        // At most one hierarchy has the file.
+        let _ = fs::write(
+            hierarchy.group(lab).join(machine).join(file),
+            (weight * usual).to_string(),
+        );
+    }
+}
+
 fn make(h: &Hierarchy, group: &Path) -> Result<(), LabError> {
     let act = || LabError::io(format!("create the cgroup {}", group.display()));
     fs::create_dir(group).map_err(act())?;

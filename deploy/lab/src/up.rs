@@ -18,6 +18,8 @@ use super::{cgroups, down, ranges, running};
 
 /// A machine boots in about 20 ms; many at once on a slow disk take longer.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(20);
+/// A manager gets the CPU share of one worker for each this many machines.
+const MACHINES_PER_WEIGHT: usize = 5;
 /// The last octet of the address of `outside`, which is also the nodes' gateway.
 pub(crate) const OUTSIDE_OCTET: u8 = 254;
 
@@ -146,6 +148,11 @@ fn plan(paths: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
 /// Starts creating a machine without waiting, so that machines are created in parallel.
 pub(crate) fn begin(paths: &LabPaths, record: &Record, m: &Machine) -> Result<Child, LabError> {
     cgroups::make_machine(&record.hierarchies, &record.name, &m.name)?;
+    if m.kind == Kind::Node(crate::NodeRole::Manager) {
+        // The leader has work for every node.
+        let weight = (record.machines.len() / MACHINES_PER_WEIGHT).max(1);
+        cgroups::set_weight(&record.hierarchies, &record.name, &m.name, weight);
+    }
     let run = paths.run_of(&m.name);
     fs::create_dir_all(&run).map_err(LabError::io(format!("create {}", run.display())))?;
     if m.kind != Kind::Switch {
