@@ -158,6 +158,11 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             (Action::Give, Some(order)) => self.give(order).await,
             (Action::Start, Some(order)) => self.start(order).await,
             (Action::LearnCheck, Some(order)) => {
+                // Every recovered container gets here.
+                let reserved = Some(order.task.spec.reservations.memory).filter(|bytes| *bytes > 0);
+                if let Some((group, bytes)) = self.tools.exec.cgroup(self.id).zip(reserved) {
+                    group.adopt_reservation(bytes);
+                }
                 let known = match self.local.health.is_well() {
                     true => PriorHealth::Well,
                     false => PriorHealth::Nothing,

@@ -55,6 +55,8 @@ pub struct Guard {
     /// What each container used when memory was last plentiful.
     baseline: BTreeMap<String, u64>,
     baseline_due: Instant,
+    /// The sum of their reservations then.
+    reserved: u128,
     /// The counts of the kernel's kills, of the machine and in each container.
     machine_kills: u64,
     container_kills: BTreeMap<String, u64>,
@@ -75,6 +77,7 @@ impl Guard {
             shortage: Shortage::default(),
             baseline: BTreeMap::new(),
             baseline_due: Instant::now(),
+            reserved: 0,
             warning: None,
             last_kill: None,
         };
@@ -134,8 +137,16 @@ impl Guard {
         }
         self.baseline_due = Instant::now() + BASELINE_INTERVAL;
         self.limit_pids();
-        let consumers = measure::consumers(&self.cgroups).into_iter();
+        let consumers = measure::consumers(&self.cgroups);
+        let reserved = consumers
+            .iter()
+            .map(|consumer| u128::from(consumer.reservation))
+            .sum();
+        if std::mem::replace(&mut self.reserved, reserved) != reserved {
+            self.renew_scores(&consumers);
+        }
         self.baseline = consumers
+            .into_iter()
             .map(|consumer| (consumer.name, consumer.used))
             .collect();
     }

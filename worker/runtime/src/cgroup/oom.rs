@@ -1,5 +1,8 @@
 //! The order in which the kernel kills containers for lack of memory, and why it has killed one.
 
+use std::fs::File;
+use std::io::{BufRead, BufReader};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rustix::thread::{CapabilitySet, capabilities};
@@ -72,9 +75,46 @@ impl Group {
         if self.counts_unified {
             return counters.failures > 0;
         }
-        // cgroup v1 counts no failure while swap is limited too.
+        // cgroup v1 counts no failure while swap is limited too, and its peak includes the page cache.
         self.memory_limit()
             .is_some_and(|limit| counters.peak.saturating_add(LIMIT_MARGIN) >= limit)
+            && self.last_kill_was_at_own_limit().unwrap_or(true)
+    }
+
+    /// Returns `None` if the kernel's log cannot be read, or has no kill in this cgroup.
+    fn last_kill_was_at_own_limit(&self) -> Option<bool> {
+        // The log has the paths of the root cgroup namespace.
+        let path = self.memory_path()?;
+        let tail = format!(
+            "/{}/",
+            path.strip_prefix(path.parent()?.parent()?).ok()?.to_str()?
+        );
+        let is_in_group = |line: &str, key: &str| {
+            let mut values = line.split(',').filter_map(|field| field.strip_prefix(key));
+            values
+                .next()
+                .is_some_and(|value| format!("{value}/").contains(&tail))
+        };
+
+        let log = File::options()
+            .read(true)
+            .custom_flags(libc::O_NONBLOCK)
+            .open("/dev/kmsg")
+            .ok()?;
+        let lines = BufReader::new(log).lines().map_while(Result::ok);
+        let kill = lines
+            .filter(|line| is_in_group(line, "task_memcg="))
+            .last()?;
+        Some(is_in_group(&kill, "oom_memcg="))
+    }
+
+    /// Records the reservation of a container that an earlier release has started, which cgroup v1 may have forgotten.
+    pub fn adopt_reservation(&self, bytes: u64) {
+        if let Some(path) = self.memory_path()
+            && Mark::Reservation.get::<u64>(path).is_none()
+        {
+            Mark::Reservation.set(path, &bytes);
+        }
     }
 }
 

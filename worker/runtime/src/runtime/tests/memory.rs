@@ -8,11 +8,10 @@ use crate::cgroup::{Guard, GuardSettings, Limits};
 const HOLD: &str =
     "hold() { s=x; n=0; while [ $((n += 1)) -le $1 ]; do s=$s$s; done; : >/held; sleep 99; :; }";
 
-/// Limits the node as an administrator would, and starts a large container that is within its reservation.
-async fn node_with_database(name: &str) -> (Rig, Container) {
-    let rig = Rig::new(name);
+/// As an administrator would.
+fn limit_node(rig: &Rig, bytes: u64) {
     let limits = Limits {
-        memory_bytes: Some(256 << 20),
+        memory_bytes: Some(bytes),
         ..Limits::default()
     };
     rig.runtime
@@ -20,6 +19,21 @@ async fn node_with_database(name: &str) -> (Rig, Container) {
         .existing("")
         .update(&Limits::default(), &limits)
         .unwrap();
+}
+
+fn score(container: &Container) -> i32 {
+    let file = format!("/proc/{}/oom_score_adj", container.pid().unwrap());
+    std::fs::read_to_string(file)
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap()
+}
+
+/// Limits the node, and starts a large container that is within its reservation.
+async fn node_with_database(name: &str) -> (Rig, Container) {
+    let rig = Rig::new(name);
+    limit_node(&rig, 256 << 20);
 
     let mut plan = rig.plan("db", &format!("{HOLD}; hold 25"));
     plan.reservations.memory_bytes = Some(160 << 20);
@@ -68,6 +82,47 @@ async fn a_kill_below_the_own_limit_is_blamed_on_the_node() {
 }
 
 #[tokio::test]
+#[ignore = "slow tier"]
+async fn page_cache_that_has_reached_the_own_limit_does_not_shift_the_blame() {
+    let (rig, _database) = node_with_database("cached").await;
+    let script = "dd if=/dev/zero of=/file bs=1M count=150 conv=fsync; rm /file; : >/read; \
+                  until [ -e /go ]; do sleep 0.05; done; exec tail /dev/zero";
+    let mut plan = rig.plan("leak", script);
+    plan.limits.memory_bytes = Some(128 << 20);
+    let leak = rig.runtime.create(&plan.bundle()).await.unwrap();
+    leak.start().await.unwrap();
+    let root = std::path::PathBuf::from(format!("/proc/{}/root", leak.pid().unwrap()));
+    until("the cache has been full", || root.join("read").exists()).await;
+
+    limit_node(&rig, 128 << 20);
+    // The kernel logs ten kills in five seconds, and other tests cause many.
+    tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+    std::fs::write(root.join("go"), "").unwrap();
+    assert_eq!(
+        leak.wait().await.reason.as_deref(),
+        Some("killed: its node ran out of memory")
+    );
+}
+
+#[tokio::test]
+async fn an_adopted_reservation_lowers_the_score() {
+    let rig = Rig::new("adopted");
+    limit_node(&rig, 256 << 20);
+    let database = rig
+        .runtime
+        .create(&rig.plan("db", "exec sleep 99").bundle())
+        .await
+        .unwrap();
+    database.start().await.unwrap();
+
+    let before = score(&database);
+    database.group().adopt_reservation(128 << 20);
+    let settings = GuardSettings::default();
+    Guard::new(rig.runtime.cgroups().clone(), settings).check();
+    assert_eq!(score(&database), before - 500);
+}
+
+#[tokio::test]
 async fn the_guard_warns_and_then_kills_the_container_that_leaks() {
     if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
         let notice = b"SKIPPED the eviction of a leak: it would first fill this machine's swap\n";
@@ -104,20 +159,12 @@ async fn the_score_of_a_running_container_follows_a_new_limit_of_its_node() {
     plan.reservations.memory_bytes = Some(200 << 20);
     let database = rig.runtime.create(&plan.bundle()).await.unwrap();
     database.start().await.unwrap();
-    let file = format!("/proc/{}/oom_score_adj", database.pid().unwrap());
-    let score = || {
-        std::fs::read_to_string(&file)
-            .unwrap()
-            .trim()
-            .parse::<i32>()
-            .unwrap()
-    };
 
-    let before = score();
+    let before = score(&database);
     let settings = GuardSettings {
         reserved_memory: Some(u64::MAX),
         ..GuardSettings::default()
     };
     Guard::new(rig.runtime.cgroups().clone(), settings).check();
-    assert!(score() < before);
+    assert!(score(&database) < before);
 }
