@@ -94,6 +94,7 @@ pub const ALL: &[ServiceOption] = &[
     backup::MAX_PAUSE,
     backup::DUMP,
     backup::LOAD,
+    backup::LOAD_TOLERANCE,
     backup::DRILL,
     backup::DRILL_COMMAND,
 ];

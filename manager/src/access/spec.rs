@@ -27,6 +27,7 @@ const OPTIONS: &[&str] = &[
     "backup-dump",
     "backup-keep",
     "backup-load",
+    "backup-load-tolerance",
     "backup-max-pause",
     "backup-timezone",
     "max-run-time",

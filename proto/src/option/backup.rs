@@ -83,6 +83,16 @@ pub(super) const LOAD: ServiceOption = ServiceOption {
     ..DUMP
 };
 
+pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
+    label: "skep.backup-load-tolerance",
+    flag: "backup-load-tolerance",
+    key: "backup_load_tolerance",
+    value_name: "PERCENT",
+    validate: |text| parse_percent(text).map(drop),
+    help: "How much of a dump may be missing after its load, such as expired keys [default: 5]",
+    ..DUMP
+};
+
 pub(super) const DRILL: ServiceOption = ServiceOption {
     label: "skep.backup-drill",
     flag: "backup-drill",
@@ -105,6 +115,13 @@ fn check_command(command: &str) -> Result<(), String> {
         return Err("expected a shell command".to_owned());
     }
     Ok(())
+}
+
+fn parse_percent(text: &str) -> Result<u32, String> {
+    let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    percent
+        .filter(|percent| *percent <= 100)
+        .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
 }
 
 /// The options that a whole stack can have.
@@ -166,6 +183,12 @@ impl<'a> BackupOptions<'a> {
     /// The shell command that reads a dump.
     pub fn load(self) -> Option<&'a str> {
         LOAD.value(&self.0.labels)
+    }
+
+    /// The percentage of a dump that may be missing after its load.
+    pub fn load_tolerance(self) -> u32 {
+        let text = LOAD_TOLERANCE.value(&self.0.labels);
+        text.and_then(|text| parse_percent(text).ok()).unwrap_or(5)
     }
 
     /// The cron expression for restore drills.
@@ -241,7 +264,7 @@ impl<'a> BackupOptions<'a> {
             ));
         }
 
-        if option.label == DUMP.label && self.load().is_none() {
+        if [DUMP.label, LOAD_TOLERANCE.label].contains(&option.label) && self.load().is_none() {
             return Err(format!(
                 "nothing could restore the dump; also set --{} (x-skep.{} in a stack)",
                 LOAD.flag, LOAD.key

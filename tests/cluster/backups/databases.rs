@@ -287,11 +287,23 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
         "until redis-cli set answer 42; do sleep 0.1; done",
     );
     site.back_up("db");
-    site.fails("backup restore db", "empty again");
+    site.fails("backup restore db", "of the data is missing");
 
     update("--env-add=SAVE=60 1");
     site.ok("backup restore db");
     assert_eq!(site.exec(ON, "db", REDIS.check), "42");
+
+    // A load that leaves out one of two keys, as if it had expired.
+    site.exec(ON, "db", "redis-cli set visits 17");
+    site.back_up("db");
+    update("--backup-load=busybox grep answer >/rows/kept; redis-cli -e </rows/kept");
+    site.fails("backup restore db", "50% of the data is missing");
+    update("--backup-load-tolerance=50");
+    site.ok("backup restore db");
+
+    // Without -e, the client goes on after an error.
+    update("--backup-load=busybox sed 's/set visits/wrong/' | redis-cli");
+    site.fails("backup restore db", "has printed: ERR unknown command");
 }
 
 fn dump_passes_its_drill(database: &Database, dump: &str, load: &str) {

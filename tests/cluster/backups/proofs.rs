@@ -22,6 +22,8 @@ fn damage_behind_the_cache_is_a_problem_until_it_is_repaired() {
         site.create_counter("db", ON, QUICK_STOP);
         site.configure("--append-only");
         site.exec(ON, "db", "echo first >/rows/mark");
+        // Otherwise the first backup of the state may end later, and be damaged too.
+        site.ok("backup now --cluster");
         site.write("before", "");
         let damaged = site.back_up("db");
         site.fails(&format!("backup rm --force {damaged}"), "append-only");
@@ -211,7 +213,11 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
             "echo half >/rows/mark; exit 7",
             Some("may not have saved"),
         ),
-        ("/rows/mark", "echo >/rows/mark; exit", Some("empty again")),
+        (
+            "/rows/mark",
+            "seq 900 >/rows/mark; exit",
+            Some("11% of the data is missing"),
+        ),
         (
             "/dev/shm/mark",
             "cp /dev/shm/mark /saved; echo bye >/rows/log; exit",
@@ -220,7 +226,7 @@ fn a_server_behind_a_shell_saves_a_load_despite_its_grace_period() {
         (
             "/dev/shm/mark",
             "touch /rows/mark; seq 300000 >/rows/log; exit",
-            Some("empty again"),
+            Some("of the data is missing"),
         ),
         (
             "/dev/shm/mark",

@@ -1,5 +1,6 @@
 //! Runs the commands that dump a database and load it again, in the container of a task.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use skep_proto::ids::TaskId;
@@ -25,7 +26,7 @@ esac
 exec /bin/sh -ec "$0""#;
 /// A load command gets no input for this long. If it fails meanwhile, it has loaded nothing, and can be repeated.
 const CONNECT_TIME: Duration = Duration::from_secs(2);
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Bytes from the end of a command's error output that its failure quotes.
 const MAX_QUOTED: usize = 300;
 
@@ -70,13 +71,32 @@ async fn start(
     })
 }
 
+/// The first error that a command has printed. Clients such as `psql` go on after one, and exit with 0.
+pub(super) type FirstError = Arc<OnceLock<String>>;
+
+/// Every load of `pg_dumpall` finds that its own role exists already.
+fn find_error(output: &[u8]) -> Option<String> {
+    let is_error = |line: &&str| {
+        let mut words = line.split([' ', ':']);
+        words.any(|word| matches!(word, "ERROR" | "ERR")) && !line.ends_with("already exists")
+    };
+    let text = String::from_utf8_lossy(output);
+    let line = text.lines().find(is_error)?.replace(char::is_control, " ");
+    Some(line.chars().take(MAX_QUOTED).collect())
+}
+
 /// Reads the error output in the background. Dropping the result kills the command.
-fn verdict(mut process: Process, name: &'static str) -> Verdict {
+fn verdict(mut process: Process, name: &'static str, first_error: FirstError) -> Verdict {
     let ended = AbortOnDropHandle::new(tokio::spawn(async move {
         let mut tail = Vec::new();
+        let observe = |output: &[u8]| {
+            if let Some(line) = find_error(output) {
+                first_error.get_or_init(|| line);
+            }
+        };
         if let Some(errors) = &mut process.errors {
             tokio::select! {
-                () = restic::read_tail(errors, &mut tail, &|_| {}) => {}
+                () = restic::read_tail(errors, &mut tail, &observe) => {}
                 () = process.control.lingers() => {}
             }
         }
@@ -139,7 +159,7 @@ pub(super) async fn save(
     let mut process = start(backups, &dump.task, dump.command, Streams::Output).await?;
     let producer = Producer {
         output: process.output.take().ok_or_else(no_pipe)?,
-        verdict: verdict(process, "dump"),
+        verdict: verdict(process, "dump", FirstError::default()),
     };
     repository
         .save_stream(
@@ -151,17 +171,33 @@ pub(super) async fn save(
         .await
 }
 
-/// Runs a dump command, and returns the size of its output and its result.
-///
-/// It reads all of the output: PostgreSQL as a container's first process takes an orphaned `pg_dump` that is killed for a crash.
+/// Returns the size of a dump. The command fails until its server accepts connections, so it is repeated for up to `limit`;
+/// the inner error is its last failure.
 pub(super) async fn measure(
     backups: &Backups,
     task: &[u8],
     command: &str,
-) -> Result<(u64, Result<(), BackupError>), BackupError> {
+    limit: Duration,
+) -> Result<Result<u64, BackupError>, BackupError> {
+    let started = Instant::now();
+    loop {
+        let measured = measure_once(backups, task, command).await?;
+        if measured.is_ok() || started.elapsed() >= limit {
+            return Ok(measured);
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
+
+/// Reads all of the output: PostgreSQL as a container's first process takes an orphaned `pg_dump` that is killed for a crash.
+async fn measure_once(
+    backups: &Backups,
+    task: &[u8],
+    command: &str,
+) -> Result<Result<u64, BackupError>, BackupError> {
     let mut process = start(backups, task, command.to_owned(), Streams::Output).await?;
     let mut output = process.output.take().ok_or_else(no_pipe)?;
-    let verdict = verdict(process, "dump");
+    let verdict = verdict(process, "dump", FirstError::default());
     let stalled = |_| BackupError::Refused("the dump command has stalled".to_owned());
 
     let mut buffer = vec![0; CHUNK];
@@ -180,12 +216,10 @@ pub(super) async fn measure(
             }
         }
     }
-    Ok((
-        bytes,
-        timeout(MAX_PRODUCER_SILENCE, verdict)
-            .await
-            .map_err(stalled)?,
-    ))
+    let ended = timeout(MAX_PRODUCER_SILENCE, verdict)
+        .await
+        .map_err(stalled)?;
+    Ok(ended.map(|()| bytes))
 }
 
 /// Starts a load command, again and again while it fails at once, as it does until its database accepts connections.
@@ -193,15 +227,16 @@ pub(super) async fn start_load(
     backups: &Backups,
     load: &v2::TaskCommand,
     limit: Duration,
-) -> Result<Consumer, BackupError> {
+) -> Result<(Consumer, FirstError), BackupError> {
     let started = Instant::now();
     loop {
         let command = format!("exec >&2; {}", load.command);
         let mut process = start(backups, &load.task, command, Streams::All).await?;
         let input = process.input.take().ok_or_else(no_pipe)?;
-        let mut verdict = verdict(process, "load");
+        let first_error = FirstError::default();
+        let mut verdict = verdict(process, "load", Arc::clone(&first_error));
         match timeout(CONNECT_TIME, &mut verdict).await {
-            Err(_) => return Ok(Consumer { input, verdict }),
+            Err(_) => return Ok((Consumer { input, verdict }, first_error)),
             Ok(Ok(())) => {
                 return Err(BackupError::Refused(
                     "the load command exited without reading the dump".to_owned(),
@@ -217,6 +252,22 @@ pub(super) async fn start_load(
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn the_errors_of_database_clients_are_recognised() {
+        for (line, is_error) in [
+            (
+                r#"psql:<stdin>:9: ERROR:  relation "t" does not exist"#,
+                true,
+            ),
+            ("ERROR 1062 (23000) at line 4: Duplicate entry", true),
+            (r#"ERROR:  role "postgres" already exists"#, false),
+            ("errors: 0, replies: 9", false),
+        ] {
+            let found = super::find_error(format!("SET\n{line}\nCOPY 5\n").as_bytes());
+            assert_eq!(found.as_deref(), is_error.then_some(line));
+        }
+    }
+
     #[test]
     fn no_shell_hides_a_failure_in_a_pipeline_or_a_list() {
         for path in ["/usr/bin:/bin", "/nowhere"] {

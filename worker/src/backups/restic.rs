@@ -297,7 +297,7 @@ async fn feed(
     }
 }
 
-/// Keeps the end of an error output, and shows it to `observe` whenever it ends with a whole line.
+/// Keeps the end of an error output, and shows it to `observe` up to each new end of a line.
 pub(super) async fn read_tail(
     stderr: &mut (dyn AsyncRead + Send + Unpin),
     tail: &mut Vec<u8>,
@@ -306,10 +306,10 @@ pub(super) async fn read_tail(
     let mut buffer = vec![0; MAX_ERRORS];
     while let Ok(length @ 1..) = stderr.read(&mut buffer).await {
         tail.extend(&buffer[..length]);
-        tail.drain(..tail.len().saturating_sub(MAX_ERRORS));
-        if tail.ends_with(b"\n") {
-            observe(tail);
+        if let Some(end) = buffer[..length].iter().rposition(|byte| *byte == b'\n') {
+            observe(&tail[..=tail.len() - length + end]);
         }
+        tail.drain(..tail.len().saturating_sub(MAX_ERRORS));
     }
 }
 

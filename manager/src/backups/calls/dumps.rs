@@ -80,9 +80,9 @@ impl BackupCalls {
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
         let commands = state.service_named(&restore.service).and_then(|service| {
             let options = BackupOptions::of(&service.spec);
-            options.load().zip(options.dump())
+            Some((options.load()?, options.dump()?, options.load_tolerance()))
         });
-        let (command, dump_command) =
+        let (command, dump_command, tolerance) =
             commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
 
         let mut start_timeout = restore.start_timeout;
@@ -104,6 +104,7 @@ impl BackupCalls {
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
+            tolerance,
         });
         drop(state);
 

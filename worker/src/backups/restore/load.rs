@@ -31,6 +31,8 @@ use writes::Content;
 const LOADING: &str = "loading";
 const LOADED: &str = "loaded";
 const SAVED: &str = "saved";
+/// The load command runs already, and some servers close a connection that is idle for long.
+const EMPTY_DUMP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A dump that the load command has accepted.
 struct Streamed {
@@ -184,7 +186,8 @@ impl Restore {
         }
         let origins = stored.entry().unwrap_or_default().origins;
 
-        let mut consumer = dump::start_load(&self.backups, command, start_timeout).await?;
+        let (mut consumer, first_error) =
+            dump::start_load(&self.backups, command, start_timeout).await?;
         let bytes = Arc::new(AtomicU64::new(0));
         let counter = Arc::clone(&bytes);
         consumer.input = Box::new(InspectWriter::new(consumer.input, move |chunk: &[u8]| {
@@ -192,7 +195,14 @@ impl Restore {
         }));
 
         // It may fail, for example because only the load creates the database.
-        let (empty, _) = dump::measure(&self.backups, &command.task, dump_command).await?;
+        let empty = dump::measure(
+            &self.backups,
+            &command.task,
+            dump_command,
+            EMPTY_DUMP_TIMEOUT,
+        )
+        .await?
+        .unwrap_or(0);
         let before = self.step(Self::content).await?;
         self.step(|restore| restore.mark(LOADING)).await?;
         repository
@@ -202,6 +212,7 @@ impl Restore {
             sizes: DumpSizes {
                 empty,
                 stored: bytes.load(Ordering::Relaxed),
+                load_error: first_error.get().cloned(),
             },
             before,
             origins,
@@ -232,9 +243,10 @@ impl Restore {
 
         let restore = self.clone();
         let running = container.clone();
+        let stored = sizes.stored;
         let mut discarded = blocking(move || {
             let discarded = writes::discarded(&running, layer, &restore.load_paths()?);
-            writes::check_none_in(&discarded, &restore.directory.join(LOADING), sizes.stored)?;
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), stored)?;
             Ok(discarded)
         })
         .await?;
@@ -245,7 +257,7 @@ impl Restore {
         blocking(move || {
             // The server may have saved its data only now.
             discarded.retain(writes::Discarded::exists);
-            writes::check_none_in(&discarded, &restore.directory.join(LOADING), sizes.stored)?;
+            writes::check_none_in(&discarded, &restore.directory.join(LOADING), stored)?;
             restore.check_has_data(&before)?;
             for (source, copy) in restore.load_copies() {
                 let path = restore.backups.path_of(&copy)?;
@@ -254,7 +266,7 @@ impl Restore {
                 }
                 sync(&path)?;
             }
-            restore.save_sizes(sizes)
+            restore.save_sizes(&sizes)
         })
         .await
     }
@@ -265,7 +277,7 @@ impl Restore {
         }
         let sources = Vec::from_iter(self.sources.keys().map(String::as_str)).join(", ");
         Err(BackupError::Refused(format!(
-            "the load command has left no data in {sources}; mount a named volume at the directory in which the service keeps its data"
+            "the load command has left no data in {sources}; check that it works, and that a named volume is mounted where the service keeps its data"
         )))
     }
 

@@ -80,7 +80,11 @@ impl Plan {
                 Some(stored) => format!("{stored} for {source}"),
                 None => source.clone(),
             });
-        let kind = if entry.dump { "a dump of " } else { "" };
+        let kind = if entry.dump {
+            "a dump of the data in "
+        } else {
+            ""
+        };
         let sources = Vec::from_iter(sources).join(", ");
         output::line(&format!(
             "{} on {}.\nIt has {kind}{sources} ({}), to be restored on {}.",
