@@ -7,7 +7,7 @@ mod accept_queue;
 mod blocking;
 mod bpf;
 mod conntrack;
-mod contacted;
+pub(crate) mod contacted;
 mod contacts;
 mod describe;
 mod fake;

@@ -17,8 +17,8 @@
 //! come and go. Each change is one small transaction in every container that has the backend. While views keep coming,
 //! a slow one is followed by a pause of three times its duration, at most 750 ms.
 //!
-//! A conntrack dump walks the table of the whole machine. So the first one in a container creates the table
-//! `skep-contacted`, which records the low 12 bits of each new connection's destination. Later only containers that
+//! A conntrack dump walks the table of the whole machine. So the first one in a namespace creates the table
+//! `skep-contacted`, which records the low 12 bits of each new connection's destination. Later only namespaces that
 //! have contacted a removed backend are scanned.
 //!
 //! netd remembers what it programmed and sends differences. After a restart or an error it replaces its table in one

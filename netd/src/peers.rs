@@ -11,8 +11,8 @@
 //! and 200 ms without any reply make the path unreachable. That is 600 ms for a path that has never answered, and
 //! longer by twice the round-trip time beyond 50 ms.
 //!
-//! While the counters of its tunnels show nothing but probes, a node probes only four paths in each round, in turn. A
-//! path that misses replies, or that the leader asks about, is in every round. Without such a path, the rounds are two
+//! While the counters of its tunnels show nothing but probes, a node probes only four paths every two seconds, in turn. A
+//! path that misses replies, or that the leader asks about, is in every round until it is silent. Without such a path, the rounds are two
 //! seconds apart, and the first packet to a peer brings the next one within half a second.
 //!
 //! A node does not know the specs of other nodes' tasks, so it cannot tell a blocked path from tasks that ignore pings.

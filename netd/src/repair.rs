@@ -32,8 +32,9 @@ const REST_INTERVAL: Duration = Duration::from_secs(3);
 /// find only the few changes of which the kernel does not notify.
 const REST_PERIOD: usize = 10;
 /// A turn reads the entries of a network, so that period is counted once for each this many remote addresses, up to a limit.
+/// With more than one period, a change brings no quicker turns, and the pause after it may last a second for each.
 const ADDRESSES_PER_PERIOD: usize = 32;
-const MAX_REST_PERIODS: usize = 10;
+const MAX_REST_PERIODS: usize = 6;
 /// The node's namespace is checked at least once in this many turns, and in each turn at rest.
 const HOST_PERIOD: u64 = 5;
 /// How long repairs must keep failing before the node reports a fault. Another program may be in mid-change.
@@ -75,6 +76,10 @@ pub(crate) struct Checks {
     /// The networks do not follow the last change of the underlay yet.
     underlay_changed: bool,
     turns: u64,
+    /// The passes since the last turn.
+    skipped_turns: usize,
+    /// See [`ADDRESSES_PER_PERIOD`].
+    periods: usize,
     /// The passes since the last change or failure.
     quiet_passes: usize,
     /// Each namespace has had its turn since then.
@@ -110,10 +115,13 @@ impl Checks {
             0
         };
         self.is_at_rest = self.quiet_passes > all.len();
-        let periods = (addresses / ADDRESSES_PER_PERIOD).clamp(1, MAX_REST_PERIODS);
-        if self.is_at_rest && !self.quiet_passes.is_multiple_of(REST_PERIOD * periods) {
+        self.periods = (addresses / ADDRESSES_PER_PERIOD).clamp(1, MAX_REST_PERIODS);
+        self.skipped_turns += 1;
+        if (self.is_at_rest || self.periods > 1) && self.skipped_turns < REST_PERIOD * self.periods
+        {
             return;
         }
+        self.skipped_turns = 0;
 
         let next = all.iter().find(|ns| Some(*ns) > self.cursor.as_ref());
         self.cursor = next.or(all.first()).cloned();
@@ -203,7 +211,8 @@ impl<K: Kernel> Netd<K> {
         inner.checks.pause = if inner.checks.quiet_passes > 0 {
             Duration::ZERO
         } else {
-            begin.elapsed().saturating_mul(19).min(INTERVAL)
+            let limit = INTERVAL * u32::try_from(inner.checks.periods).unwrap_or(1);
+            begin.elapsed().saturating_mul(19).min(limit)
         };
         repairs.fault.clone_from(&inner.checks.fault);
         repairs.mtu = inner
@@ -221,6 +230,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_change_in_a_large_network_brings_no_check_of_other_namespaces() {
+        let all = BTreeSet::from([Ns::Host, task_ns("a"), task_ns("b")]);
+        let mut checks = Checks::default();
+        let changed = BTreeSet::from([task_ns("b")]);
+        for pass in 1..=60 {
+            let changes = Changes {
+                namespaces: changed.clone(),
+                ..Changes::default()
+            };
+            checks.schedule(changes, &all, 200);
+            assert_eq!(checks.pending == changed, pass < 60);
+        }
+    }
+
+    #[test]
     fn turns_slow_down_at_rest_and_visit_each_namespace_after_a_change() {
         let all = BTreeSet::from([Ns::Host, task_ns("a"), task_ns("b")]);
         let mut checks = Checks::default();
@@ -233,7 +257,7 @@ mod tests {
             std::mem::take(&mut checks.pending)
         };
 
-        assert_eq!((0..101).filter(|_| !pass(None).is_empty()).count(), 13);
+        assert_eq!((0..104).filter(|_| !pass(None).is_empty()).count(), 13);
         assert!(pass(Some(task_ns("a"))).contains(&task_ns("a")));
         assert_eq!(BTreeSet::from_iter((0..3).flat_map(|_| pass(None))), all);
     }

@@ -34,6 +34,7 @@ pub async fn remove_all(kernel: &impl Kernel, config: &Config) -> Result<(), Ker
         name: TABLE,
     });
     steps.extend(tables.map(|it| Step::Rules(vec![Edit::DropTable(it)])));
+    steps.push(Step::Rules(crate::kernel::contacted::remove_index()));
     steps.extend(seen.policies.iter().copied().map(Step::DropPolicy));
     steps.extend(
         [GATEWAY, SHARED_PORT, EGRESS_BRIDGE].map(|name| Step::DeleteLink {

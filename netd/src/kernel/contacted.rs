@@ -1,4 +1,4 @@
-//! An index of the addresses that a container has connected to, which spares most containers the conntrack scan when a
+//! An index of the addresses that a container or the node has connected to, which mostly spares it the conntrack scan when a
 //! backend goes.
 //!
 //! A rule records the destination of each new connection after NAT. The index is created by a container's first scan,
@@ -79,6 +79,13 @@ fn read(socket: &Socket) -> io::Result<BTreeSet<Ipv4Addr>> {
     let keys = nft_dump::keys(socket, TABLE.name, MAP)?.into_iter();
     let octets = keys.filter_map(|key| <[u8; 4]>::try_from(key).ok());
     Ok(octets.map(Ipv4Addr::from).collect())
+}
+
+/// Deletes the index, if there is one.
+pub(crate) fn remove_index() -> Vec<Edit> {
+    let mut edits = recreate(TABLE);
+    edits.push(Edit::DropTable(TABLE));
+    edits
 }
 
 fn create() -> Vec<Edit> {

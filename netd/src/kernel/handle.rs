@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use netlink_sys::Socket;
@@ -22,8 +23,25 @@ pub(super) struct NetlinkHandle {
     pub(super) netfilter_port: OnceLock<u32>,
     /// Its id in notifications, once it is watched; `None` for the node's namespace.
     pub(super) id: OnceLock<Option<i32>>,
-    /// Our own changes since the notifications were last read.
-    pub(super) own_entries: Mutex<BTreeSet<EntryChange>>,
+    /// Our own changes since the notifications were last read, and since the read before. One may be under way during a read.
+    own_entries: Mutex<[BTreeSet<EntryChange>; 2]>,
+    /// The node's namespace has changed, so a firewall may have loaded an old copy of the index of contacted addresses.
+    pub(super) is_index_suspect: AtomicBool,
+}
+
+/// The name and the index of the device whose entry the last step has changed. Looking it up costs more than an entry.
+#[derive(Default)]
+pub(super) struct LastDevice(Option<(String, u32)>);
+
+impl LastDevice {
+    async fn index(&mut self, handle: &socket::Handle, dev: &str) -> io::Result<u32> {
+        if let Some((_, index)) = self.0.as_ref().filter(|(name, _)| name == dev) {
+            return Ok(*index);
+        }
+        let index = link::index_of(handle, dev).await?;
+        self.0 = Some((dev.to_owned(), index));
+        Ok(index)
+    }
 }
 
 /// Runs a step that concerns only one namespace.
@@ -31,9 +49,10 @@ pub(super) async fn other_step(
     netlink: &NetlinkHandle,
     handle: &socket::Handle,
     step: &Step,
+    last: &mut LastDevice,
 ) -> io::Result<()> {
     if netlink.id.get().is_some() {
-        netlink.own_entries.lock().extend(EntryChange::of(step));
+        netlink.own_entries.lock()[0].extend(EntryChange::of(step));
     }
 
     let index = |dev| link::index_of(handle, dev);
@@ -61,13 +80,17 @@ pub(super) async fn other_step(
         Step::PutPolicy(policy) => route::put_policy(handle, *policy).await,
         Step::DropPolicy(policy) => route::drop_policy(handle, *policy).await,
         Step::PutForwarding(it) => {
-            neighbour::put_forwarding(handle, index(&it.dev).await?, it).await
+            neighbour::put_forwarding(handle, last.index(handle, &it.dev).await?, it).await
         }
         Step::DropForwarding(it) => {
-            neighbour::drop_forwarding(handle, index(&it.dev).await?, it).await
+            neighbour::drop_forwarding(handle, last.index(handle, &it.dev).await?, it).await
         }
-        Step::PutNeighbour(it) => neighbour::put(handle, index(&it.dev).await?, it).await,
-        Step::DropNeighbour(it) => neighbour::drop(handle, index(&it.dev).await?, it).await,
+        Step::PutNeighbour(it) => {
+            neighbour::put(handle, last.index(handle, &it.dev).await?, it).await
+        }
+        Step::DropNeighbour(it) => {
+            neighbour::drop(handle, last.index(handle, &it.dev).await?, it).await
+        }
         Step::PutWireguardPeer { .. } | Step::DropWireguardPeer { .. } => {
             netlink.configure_wireguard(step).await
         }
@@ -103,7 +126,18 @@ impl NetlinkHandle {
             netfilter_port: OnceLock::new(),
             id: OnceLock::new(),
             own_entries: Mutex::default(),
+            is_index_suspect: AtomicBool::new(false),
         }
+    }
+
+    /// Returns whether another program has caused one of the notifications of a read.
+    pub(super) fn has_foreign_entry(&self, notified: Option<&BTreeSet<EntryChange>>) -> bool {
+        let [recent, earlier] = &mut *self.own_entries.lock();
+        let mut changes = notified.into_iter().flatten();
+        let is_foreign =
+            changes.any(|change| !recent.contains(change) && !earlier.contains(change));
+        *earlier = std::mem::take(recent);
+        is_foreign
     }
 
     pub(super) async fn route(&self) -> io::Result<&socket::Handle> {

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -14,7 +15,7 @@ use tokio::sync::OnceCell;
 
 use super::contacts::{self, ContactWatcher};
 use super::describe::describe;
-use super::handle::{NetlinkHandle, other_step};
+use super::handle::{LastDevice, NetlinkHandle, other_step};
 use super::watch::{self, Watcher};
 use super::{
     Changes, Contacts, Kernel, KernelError, conntrack, contacted, gro, link, neighbour, netns,
@@ -110,7 +111,7 @@ impl LinuxKernel {
         ))
     }
 
-    async fn step(&self, ns: &Ns, step: &Step) -> Result<(), KernelError> {
+    async fn step(&self, ns: &Ns, step: &Step, last: &mut LastDevice) -> Result<(), KernelError> {
         let failed =
             |error: io::Error| KernelError::new(format!("{} in {ns}", describe(step)), error);
         let handle = self.handle(ns)?;
@@ -177,7 +178,9 @@ impl LinuxKernel {
                 }
                 Ok(())
             }
-            other => other_step(&handle, route, other).await.map_err(failed),
+            other => other_step(&handle, route, other, last)
+                .await
+                .map_err(failed),
         }
     }
 
@@ -198,10 +201,8 @@ impl LinuxKernel {
                 Some(id) => {
                     let own = handle.netfilter_port.get().copied();
                     let mut ports = found.sources.range((*id, None)..=(*id, Some(u32::MAX)));
-                    let own_entries = std::mem::take(&mut *handle.own_entries.lock());
-                    let entries = found.entries.get(id);
-                    ports.any(|(_, port)| port.is_none() || *port != own)
-                        || entries.is_some_and(|entries| !entries.is_subset(&own_entries))
+                    handle.has_foreign_entry(found.entries.get(id))
+                        || ports.any(|(_, port)| port.is_none() || *port != own)
                 }
                 // Its earlier changes were not recognised.
                 None => {
@@ -215,6 +216,9 @@ impl LinuxKernel {
                     true
                 }
             };
+            if ns == Ns::Host && (changed || found.lost) {
+                handle.is_index_suspect.store(true, Relaxed);
+            }
             if changed {
                 changes.namespaces.insert(ns);
             }
@@ -238,11 +242,11 @@ impl Kernel for LinuxKernel {
             made.await
                 .map_err(|error| KernelError::new(format!("create {ns}"), error))?;
         }
-        self.step(
+        self.run(
             ns,
-            &Step::SetUp {
+            vec![Step::SetUp {
                 name: "lo".to_owned(),
-            },
+            }],
         )
         .await
     }
@@ -254,11 +258,11 @@ impl Kernel for LinuxKernel {
                 .await
                 .map_err(|error| KernelError::new(format!("pin {ns}"), error))?;
         }
-        self.step(
+        self.run(
             ns,
-            &Step::SetUp {
+            vec![Step::SetUp {
                 name: "lo".to_owned(),
-            },
+            }],
         )
         .await
     }
@@ -422,21 +426,26 @@ impl Kernel for LinuxKernel {
     }
 
     async fn run(&self, ns: &Ns, steps: Vec<Step>) -> Result<(), KernelError> {
+        let mut last = LastDevice::default();
         for step in &steps {
-            self.step(ns, step).await?;
+            if matches!(step, Step::DeleteLink { .. }) {
+                last = LastDevice::default();
+            }
+            self.step(ns, step, &mut last).await?;
         }
         Ok(())
     }
 
     async fn forget(&self, ns: &Ns, which: Vec<ConntrackFilter>) -> Result<usize, KernelError> {
-        // The node talks to all tasks, and an index would only add work.
-        let forget = match ns {
-            Ns::Host => conntrack::forget,
-            Ns::Named(_) => contacted::forget,
-        };
         let handle = self.handle(ns)?;
+        if handle.is_index_suspect.swap(false, Relaxed) {
+            let removed = self
+                .run(ns, vec![Step::Rules(contacted::remove_index())])
+                .await;
+            removed.inspect_err(|_| handle.is_index_suspect.store(true, Relaxed))?;
+        }
         let conntrack::Forgotten { count, abandoned } = handle
-            .netfilter(move |socket| forget(socket, &which))
+            .netfilter(move |socket| contacted::forget(socket, &which))
             .await
             .map_err(|error| {
                 KernelError::new(format!("delete conntrack entries in {ns}"), error)

@@ -39,6 +39,12 @@ const MAX_LATENCY: u64 = 10;
 const PATHS_PER_ROUND: usize = 128;
 /// The same while this node sends nothing to its peers, so that the cost of a node at rest does not grow with the cluster.
 const PATHS_AT_REST: usize = 4;
+/// The rounds that a rest takes the place of.
+const ROUNDS_PER_REST: usize = 8;
+/// A quiet node with more paths probes a silent one in one of this many rounds.
+const SILENT_PERIOD: usize = 4;
+/// Rounds from one probe of all paths after a loss to the next: half a minute.
+const SWEEP_PERIOD: usize = 120;
 /// Ticks for which probes stay quick after traffic, or after the leader has asked about a peer.
 const ALERT: u64 = 100;
 /// Ticks for which a task must be silent before the leader is told. Its node may not know the probe's source at first.
@@ -328,6 +334,9 @@ pub fn has_peers(network: &NetworkView, me: NodeId) -> bool {
 pub struct Monitor {
     now: u64,
     rounds: usize,
+    /// Also counts the rounds that rests have taken the place of.
+    elapsed_rounds: usize,
+    next_sweep: usize,
     /// Ticks until the next round.
     until_round: u32,
     is_at_rest: bool,
@@ -486,26 +495,30 @@ impl Monitor {
             && self.until_round == 0
             && self.paths.values().all(|path| path.may_rest(self.now));
 
+        let has_turns = self.paths.len() > PATHS_AT_REST;
+        let round_groups = self.paths.len().div_ceil(PATHS_PER_ROUND);
         let mut due = None;
         let mut due_at_rest = None;
         if self.until_round == 0 {
-            due_at_rest = self
-                .rounds
-                .checked_rem(self.paths.len().div_ceil(PATHS_AT_REST));
-            due = self
-                .rounds
-                .checked_rem(self.paths.len().div_ceil(PATHS_PER_ROUND));
+            // One path in doubt brings quick rounds, but the turns of the others keep their pace.
+            let last_turn = self.elapsed_rounds / ROUNDS_PER_REST;
+            self.elapsed_rounds += if may_rest { ROUNDS_PER_REST } else { 1 };
+            due_at_rest = Some(self.elapsed_rounds / ROUNDS_PER_REST)
+                .filter(|turn| *turn > last_turn || !has_turns)
+                .and_then(|turn| turn.checked_rem(self.paths.len().div_ceil(PATHS_AT_REST)));
+            due = self.rounds.checked_rem(round_groups);
             (self.rounds, self.until_round) = (self.rounds.wrapping_add(1), ROUND);
         }
-        let sweep = u64::from(ROUND) * self.paths.len().div_ceil(PATHS_PER_ROUND) as u64 + 1;
-        let has_turns = self.paths.len() > PATHS_AT_REST;
+        let sweep = u64::from(ROUND) * round_groups as u64 + 1;
         let (mut requests, mut ticks) = (Vec::new(), self.until_round);
         for (index, path) in self.paths.values_mut().enumerate() {
             let was_reachable = path.status == Status::Reachable;
             path.expire(self.now);
-            if was_reachable && path.status != Status::Reachable && !path.is_unused {
+            let is_lost = was_reachable && path.status != Status::Reachable && !path.is_unused;
+            if is_lost && self.elapsed_rounds >= self.next_sweep {
                 // Its cause may have cut other paths too. Every node notices a dead peer, so each looks only once.
                 self.is_at_rest = false;
+                self.next_sweep = self.elapsed_rounds + SWEEP_PERIOD;
                 self.busy_until = self.busy_until.max(self.now + sweep);
             }
 
@@ -517,6 +530,9 @@ impl Monitor {
             {
                 path.is_skipped |= may_rest || is_due && has_turns;
                 is_due = due_at_rest == Some(index / PATHS_AT_REST);
+            } else if self.is_at_rest && has_turns && path.is_silent {
+                let visits = self.rounds / round_groups;
+                is_due &= visits.is_multiple_of(SILENT_PERIOD);
             }
             self.targets.probe(path, self.now, is_due, &mut requests);
             if path.waiting_since.is_some() {

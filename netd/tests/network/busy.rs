@@ -87,6 +87,46 @@ fn the_index_of_contacted_addresses_misses_no_connection() {
 }
 
 #[test]
+fn a_reload_of_saved_rules_hides_no_connection_of_the_node() {
+    run(|place| async {
+        let world = published(place, &[(1, 0)]).await;
+        let kernel = &world.nodes[0].kernel;
+        let notice = async || {
+            kernel
+                .changes(std::time::Duration::from_millis(200))
+                .await
+                .unwrap()
+        };
+        let forgets = async || {
+            let filter = ConntrackFilter::Led {
+                to: None,
+                from: client_address(),
+            };
+            kernel.forget(&Ns::Host, vec![filter]).await.unwrap()
+        };
+        let socket = kernel
+            .udp(&Ns::Host, ([0; 4], 0).into())
+            .await
+            .unwrap()
+            .unwrap();
+        notice().await;
+        socket.send_to(b"?", (client_address(), 9)).unwrap();
+        assert_eq!(forgets().await, 1);
+
+        let saved = world.on("node-1", "nft list table ip skep-contacted").await;
+        socket.send_to(b"?", (client_address(), 9)).unwrap();
+        world
+            .on(
+                "node-1",
+                &format!("nft delete table ip skep-contacted; echo '{saved}' | nft -f -"),
+            )
+            .await;
+        notice().await;
+        assert_eq!(forgets().await, 1);
+    });
+}
+
+#[test]
 fn an_arp_request_reaches_only_the_container_that_it_asks_for() {
     run_on_shared_ports_too(|place| async {
         let world = node(place).await;

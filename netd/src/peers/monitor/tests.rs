@@ -370,3 +370,14 @@ fn the_rest_returns_soon_after_a_lost_probe() {
     bench.run(10_000, &[]);
     assert_eq!(bench.sent, 20);
 }
+
+#[test]
+fn dead_peers_cost_a_quiet_node_two_probes_a_second_each() {
+    let mut bench = at_rest(100);
+    bench.run(60_000, &[3, 4]);
+    bench.sent = 0;
+    bench.run(10_000, &[3, 4]);
+    assert!(bench.sent <= 2 * 20 + 20, "{}", bench.sent);
+    bench.run(3500, &[]);
+    assert_eq!(bench.monitor.unreachable(), [].into());
+}

@@ -24,6 +24,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 const REDIAL_INTERVAL: Duration = Duration::from_millis(200);
 /// A leader that was only stalled responds on all routes within this time, and keeps its sessions.
 const STALL_MARGIN: Duration = Duration::from_millis(100);
+/// The response to a heartbeat takes several wake-ups, each as late as that of a timer.
+const LATENESS_FACTOR: u32 = 8;
 /// Interval at which a relayed session tests the direct route.
 const DIRECT_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -129,7 +131,10 @@ impl Route {
     }
 
     async fn detour(&self) -> SocketAddr {
-        sleep(self.silence).await;
+        let due = tokio::time::Instant::now() + self.silence;
+        tokio::time::sleep_until(due).await;
+        // A node that lacks CPU time has also sent its heartbeat late, and handshakes would only add to its load.
+        sleep((due.elapsed() * LATENESS_FACTOR).min(self.silence)).await;
         let via = tokio::select! {
             via = self.other_manager() => via,
             via = self.same_manager() => via,
