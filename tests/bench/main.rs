@@ -79,6 +79,8 @@ const FIGURES: &[&str] = &[
     "routes",
     "port-forward",
     "idle",
+    "idle-swarm",
+    "beside",
     "run-rm",
     "builds",
     "pushes",
@@ -215,6 +217,12 @@ async fn several_nodes(
     selected: &impl Fn(&str) -> bool,
     lines: &mut Vec<Line>,
 ) -> anyhow::Result<()> {
+    if selected("beside") {
+        lines.push(swarm::update_beside().context("beside")?);
+    }
+    if selected("idle-swarm") {
+        lines.extend(idle::compare_with_swarm().context("idle-swarm")?);
+    }
     if selected("idle") {
         lines.extend(idle::measure().context("idle")?);
     }

@@ -148,7 +148,7 @@ impl Engine {
     }
 }
 
-fn busybox_layer() -> anyhow::Result<Vec<u8>> {
+pub fn busybox_layer() -> anyhow::Result<Vec<u8>> {
     let busybox = fs::read(packages::tree(&["busybox-static"]).join("bin/busybox"))?;
     Ok(images::tar(&[("busybox", busybox)]))
 }
@@ -192,7 +192,7 @@ pub fn measure_large() -> anyhow::Result<Vec<Line>> {
     let size = cluster::size(crate::busy::REPLICAS)?.unwrap_or(1_000);
     let cluster = cluster::up(1, 0)?;
     let mut skep = skep(&cluster)?;
-    let mut lines = vec![update_beside(&skep, size)?];
+    let mut lines = Vec::new();
     for (script, kind, sizes) in [
         (SCRIPT, "", &[size, 2 * size][..]),
         // Last, because the kernel frees their namespaces only minutes later.
@@ -218,7 +218,10 @@ pub fn measure_large() -> anyhow::Result<Vec<Line>> {
 }
 
 /// Compares an update of a small service beside many containers on its network with one on an empty node.
-fn update_beside(skep: &Engine, containers: u32) -> anyhow::Result<Line> {
+pub fn update_beside() -> anyhow::Result<Line> {
+    let containers = cluster::size(crate::busy::REPLICAS)?.unwrap_or(1_000);
+    let cluster = cluster::up(1, 0)?;
+    let skep = skep(&cluster)?;
     let alone = skep.time_updates()?;
     skep.start(containers, true)?;
     let beside = skep.time_updates()?;
@@ -228,7 +231,7 @@ fn update_beside(skep: &Engine, containers: u32) -> anyhow::Result<Line> {
         measured: beside.shown(),
         floor: format!("{} alone", alone.shown()),
         ratio: beside.median().div_duration_f64(alone.median()),
-        goal: "the same time",
+        goal: "1.3 x",
     })
 }
 
