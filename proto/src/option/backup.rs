@@ -88,7 +88,11 @@ pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
     flag: "backup-load-tolerance",
     key: "backup_load_tolerance",
     value_name: "PERCENT",
-    validate: |text| parse_percent(text).map(drop),
+    validate: |text| {
+        parse_percent(text)
+            .map(drop)
+            .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
+    },
     help: "How much of a dump may be missing after its load, such as expired keys [default: 5]",
     ..DUMP
 };
@@ -117,11 +121,9 @@ fn check_command(command: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn parse_percent(text: &str) -> Result<u32, String> {
+fn parse_percent(text: &str) -> Option<u32> {
     let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
-    percent
-        .filter(|percent| *percent <= 100)
-        .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
+    percent.filter(|percent| *percent <= 100)
 }
 
 /// The options that a whole stack can have.
@@ -188,7 +190,7 @@ impl<'a> BackupOptions<'a> {
     /// The percentage of a dump that may be missing after its load.
     pub fn load_tolerance(self) -> u32 {
         let text = LOAD_TOLERANCE.value(&self.0.labels);
-        text.and_then(|text| parse_percent(text).ok()).unwrap_or(5)
+        text.and_then(parse_percent).unwrap_or(5)
     }
 
     /// The cron expression for restore drills.

@@ -8,6 +8,9 @@ use crate::cgroup::{Guard, GuardSettings, Limits};
 const HOLD: &str =
     "hold() { s=x; n=0; while [ $((n += 1)) -le $1 ]; do s=$s$s; done; : >/held; sleep 99; :; }";
 
+/// The kernel logs only ten kills in five seconds. Tests that cause many share this, and one that needs the log takes it.
+static KERNEL_LOG: tokio::sync::RwLock<()> = tokio::sync::RwLock::const_new(());
+
 /// As an administrator would.
 fn limit_node(rig: &Rig, bytes: u64) {
     let limits = Limits {
@@ -62,6 +65,7 @@ async fn start_leak(rig: &Rig, processes: usize) -> Container {
 
 #[tokio::test]
 async fn the_kernel_kills_small_processes_before_a_large_one_within_its_reservation() {
+    let _log = KERNEL_LOG.read().await;
     let (rig, database) = node_with_database("reserved").await;
     let leak = start_leak(&rig, 80).await;
     until("the kernel kills", || leak.stats().oom_kills > 3).await;
@@ -82,8 +86,12 @@ async fn a_kill_below_the_own_limit_is_blamed_on_the_node() {
 }
 
 #[tokio::test]
-#[ignore = "slow tier"]
 async fn page_cache_that_has_reached_the_own_limit_does_not_shift_the_blame() {
+    if std::fs::File::open("/dev/kmsg").is_err() {
+        let notice =
+            b"SKIPPED the cause of a kill after a full cache: the kernel's log cannot be read\n";
+        return io::Write::write_all(&mut io::stderr(), notice).unwrap();
+    }
     let (rig, _database) = node_with_database("cached").await;
     let script = "dd if=/dev/zero of=/file bs=1M count=150 conv=fsync; rm /file; : >/read; \
                   until [ -e /go ]; do sleep 0.05; done; exec tail /dev/zero";
@@ -95,7 +103,7 @@ async fn page_cache_that_has_reached_the_own_limit_does_not_shift_the_blame() {
     until("the cache has been full", || root.join("read").exists()).await;
 
     limit_node(&rig, 128 << 20);
-    // The kernel logs ten kills in five seconds, and other tests cause many.
+    let _log = KERNEL_LOG.write().await;
     tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     std::fs::write(root.join("go"), "").unwrap();
     assert_eq!(
@@ -128,6 +136,7 @@ async fn the_guard_warns_and_then_kills_the_container_that_leaks() {
         let notice = b"SKIPPED the eviction of a leak: it would first fill this machine's swap\n";
         return io::Write::write_all(&mut io::stderr(), notice).unwrap();
     }
+    let _log = KERNEL_LOG.read().await;
     let (rig, database) = node_with_database("evicted").await;
     let settings = GuardSettings {
         eviction_threshold: Some(100 << 20),
