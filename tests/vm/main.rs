@@ -16,6 +16,7 @@ mod disk;
 mod encryption;
 mod inside;
 mod machine;
+mod memory;
 mod nfs;
 mod package;
 mod reboots;
