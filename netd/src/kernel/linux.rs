@@ -178,9 +178,7 @@ impl LinuxKernel {
                 }
                 Ok(())
             }
-            other => other_step(&handle, route, other, last)
-                .await
-                .map_err(failed),
+            _ => other_step(&handle, route, step, last).await.map_err(failed),
         }
     }
 

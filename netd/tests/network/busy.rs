@@ -87,7 +87,7 @@ fn the_index_of_contacted_addresses_misses_no_connection() {
 }
 
 #[test]
-fn a_reload_of_saved_rules_hides_no_connection_of_the_node() {
+fn an_index_that_another_program_has_outdated_hides_no_connection_of_the_node() {
     run(|place| async {
         let world = published(place, &[(1, 0)]).await;
         let kernel = &world.nodes[0].kernel;
@@ -113,14 +113,10 @@ fn a_reload_of_saved_rules_hides_no_connection_of_the_node() {
         socket.send_to(b"?", (client_address(), 9)).unwrap();
         assert_eq!(forgets().await, 1);
 
-        let saved = world.on("node-1", "nft list table ip skep-contacted").await;
         socket.send_to(b"?", (client_address(), 9)).unwrap();
-        world
-            .on(
-                "node-1",
-                &format!("nft delete table ip skep-contacted; echo '{saved}' | nft -f -"),
-            )
-            .await;
+        let outdate = "nft 'flush map ip skep-contacted addresses; \
+                       add element ip skep-contacted addresses { 255.255.255.255 : 255.255.255.255 }'";
+        world.on("node-1", outdate).await;
         notice().await;
         assert_eq!(forgets().await, 1);
     });

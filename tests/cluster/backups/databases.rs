@@ -302,7 +302,7 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.ok("backup restore db");
 
     // Without -e, the client goes on after an error.
-    update("--backup-load=busybox sed 's/set visits/wrong/' | redis-cli");
+    update("--backup-load=busybox sed 's/set visits/wrong/' >/rows/kept; redis-cli </rows/kept");
     site.fails("backup restore db", "has printed: ERR unknown command");
 }
 
