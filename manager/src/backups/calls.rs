@@ -558,10 +558,6 @@ impl BackupCalls {
 
     async fn maintain(&self, state: State, is_retry: bool) -> Result<BackupOutput, Status> {
         let mut session = self.transfer_session(&state, None, is_retry).await?;
-        if is_retry {
-            self.clear_locks(&mut session, Lock::Exclusive).await?;
-        }
-
         let listing = session.list().await?;
         if let Some(id) = listing.unreadable.first() {
             return Err(Status::failed_precondition(format!(
@@ -575,6 +571,8 @@ impl BackupCalls {
 
         let prune = wall_time().unix_millis().abs_diff(pruned) >= PRUNE_INTERVAL_MS;
         if prune || !expired.is_empty() {
+            // Also in a first attempt: each backup or restore that comes before the retry makes that a first one again.
+            self.clear_locks(&mut session, Lock::Exclusive).await?;
             session.forget(expired, prune).await?;
         }
         Ok(BackupOutput::Maintained(prune))
