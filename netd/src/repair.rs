@@ -32,7 +32,7 @@ const REST_INTERVAL: Duration = Duration::from_secs(3);
 /// find only the few changes of which the kernel does not notify.
 const REST_PERIOD: usize = 10;
 /// A turn reads the entries of a network, so that period is counted once for each this many remote addresses, up to a limit.
-/// With more than one period, a change brings no quicker turns, and the pause after it may last a second for each.
+/// With more than one period, a change brings no quicker turns.
 const ADDRESSES_PER_PERIOD: usize = 32;
 const MAX_REST_PERIODS: usize = 6;
 /// The node's namespace is checked at least once in this many turns, and in each turn at rest.
@@ -78,8 +78,6 @@ pub(crate) struct Checks {
     turns: u64,
     /// The passes since the last turn.
     skipped_turns: usize,
-    /// See [`ADDRESSES_PER_PERIOD`].
-    periods: usize,
     /// The passes since the last change or failure.
     quiet_passes: usize,
     /// Each namespace has had its turn since then.
@@ -115,10 +113,9 @@ impl Checks {
             0
         };
         self.is_at_rest = self.quiet_passes > all.len();
-        self.periods = (addresses / ADDRESSES_PER_PERIOD).clamp(1, MAX_REST_PERIODS);
+        let periods = (addresses / ADDRESSES_PER_PERIOD).clamp(1, MAX_REST_PERIODS);
         self.skipped_turns += 1;
-        if (self.is_at_rest || self.periods > 1) && self.skipped_turns < REST_PERIOD * self.periods
-        {
+        if (self.is_at_rest || periods > 1) && self.skipped_turns < REST_PERIOD * periods {
             return;
         }
         self.skipped_turns = 0;
@@ -211,8 +208,7 @@ impl<K: Kernel> Netd<K> {
         inner.checks.pause = if inner.checks.quiet_passes > 0 {
             Duration::ZERO
         } else {
-            let limit = INTERVAL * u32::try_from(inner.checks.periods).unwrap_or(1);
-            begin.elapsed().saturating_mul(19).min(limit)
+            begin.elapsed().saturating_mul(19).min(INTERVAL)
         };
         repairs.fault.clone_from(&inner.checks.fault);
         repairs.mtu = inner
