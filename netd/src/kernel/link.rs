@@ -10,7 +10,8 @@ use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
-    InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage, MacVlanMode, State,
+    InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
+    MacVlanMode, State,
 };
 use rtnetlink::{
     LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
@@ -220,7 +221,9 @@ pub(super) async fn list(
     handle: &Handle,
     seen: &mut NamespaceSnapshot,
 ) -> io::Result<BTreeMap<u32, String>> {
-    let all = dump(handle, RouteNetlinkMessage::GetLink(LinkMessage::default())).await?;
+    let mut request = LinkMessage::default();
+    request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+    let all = dump(handle, RouteNetlinkMessage::GetLink(request)).await?;
     let all: Vec<LinkMessage> = all
         .into_iter()
         .filter_map(|message| match message {

@@ -5,9 +5,10 @@
 //! of the `rtnetlink` crate has both, and costs 72 KiB for each container.
 
 use std::cell::Cell;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::fd::OwnedFd;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
@@ -27,6 +28,13 @@ pub(super) const DUMP_TRIES: usize = 16;
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 /// The largest response that the kernel sends at once.
 pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
+
+/// The port of this process's netfilter socket in each namespace, by which a socket filter recognises its changes. The kernel
+/// assigns only process IDs and negative numbers.
+pub(super) static OWN_PORT: LazyLock<u32> = LazyLock::new(|| {
+    let random = RandomState::new().hash_one(0) >> 34;
+    u32::try_from(random).unwrap_or(0) | 1 << 30
+});
 
 /// An rtnetlink socket, which serves one request at a time.
 pub(super) struct Handle(Arc<Mutex<Socket>>);
@@ -49,12 +57,16 @@ pub(super) async fn open_route(ns: Arc<OwnedFd>) -> io::Result<Handle> {
 
 /// Opens a netfilter socket inside a namespace.
 pub(super) async fn open_netfilter(ns: Arc<OwnedFd>) -> io::Result<Socket> {
-    netns::inside_nonblocking(ns, netfilter).await
+    netns::inside_nonblocking(ns, || netfilter_at(*OWN_PORT).or_else(|_| netfilter())).await
 }
 
 /// Opens a netfilter socket in the calling thread's namespace.
 pub(super) fn netfilter() -> io::Result<Socket> {
-    let socket = open(NETLINK_NETFILTER)?;
+    netfilter_at(0)
+}
+
+fn netfilter_at(port: u32) -> io::Result<Socket> {
+    let socket = open_at(NETLINK_NETFILTER, port)?;
     setsockopt(&socket, sockopt::SndBufForce, &NETFILTER_BUFFER)?;
     setsockopt(&socket, sockopt::RcvBufForce, &NETFILTER_BUFFER)?;
     Ok(socket)
@@ -62,8 +74,13 @@ pub(super) fn netfilter() -> io::Result<Socket> {
 
 /// Opens a socket in the calling thread's namespace.
 pub(super) fn open(protocol: isize) -> io::Result<Socket> {
+    open_at(protocol, 0)
+}
+
+/// For port 0, the kernel chooses one.
+fn open_at(protocol: isize, port: u32) -> io::Result<Socket> {
     let mut socket = Socket::new(protocol)?;
-    socket.bind_auto()?;
+    socket.bind(&SocketAddr::new(port, 0))?;
     socket.connect(&SocketAddr::new(0, 0))?;
     socket.set_non_blocking(true)?;
     // Otherwise the kernel copies each rejected request into its response.

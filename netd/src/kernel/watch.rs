@@ -17,14 +17,15 @@ use socket2::{SockFilter, SockRef};
 use tokio::io::unix::AsyncFd;
 
 use super::neighbour::EntryChange;
-use super::socket::{Handle, change, get};
+use super::socket::{Handle, OWN_PORT, change, get};
 
 /// RTNLGRP_LINK, _NEIGH, _TC, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
 const ROUTE_GROUPS: [u32; 7] = [1, 3, 4, 5, 7, 8, 24];
 /// NFNLGRP_NFTABLES.
 const NFTABLES_GROUP: u32 = 7;
-/// Where a message has its type, and one about a neighbour its state.
+/// Where a message has its type and its sender, and one about a neighbour its state.
 const KIND_OFFSET: u32 = 4;
+const PORT_OFFSET: u32 = 12;
 const STATE_OFFSET: u32 = 24;
 /// Holds the notifications of some hundred container starts.
 const BUFFER: usize = 8 * 1024 * 1024;
@@ -66,7 +67,19 @@ pub(super) fn open(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
 pub(super) fn subscribe() -> io::Result<(Socket, Socket)> {
     let route = open(NETLINK_ROUTE, &ROUTE_GROUPS)?;
     SockRef::from(&route).attach_filter(&without_learned_neighbours())?;
-    Ok((route, open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?))
+    let netfilter = open(NETLINK_NETFILTER, &[NFTABLES_GROUP])?;
+    SockRef::from(&netfilter).attach_filter(&without_own_changes())?;
+    Ok((route, netfilter))
+}
+
+/// Returns a socket filter that drops our own changes of rules. To deliver one, the kernel searches the ids of all namespaces.
+fn without_own_changes() -> [SockFilter; 4] {
+    [
+        SockFilter::new(0x20, 0, 0, PORT_OFFSET),
+        SockFilter::new(0x15, 0, 1, OWN_PORT.to_be()),
+        SockFilter::new(0x06, 0, 0, 0),
+        SockFilter::new(0x06, 0, 0, u32::MAX),
+    ]
 }
 
 /// Returns a socket filter that drops ordinary ARP results and their expiry. Every peer causes several of them a minute.
@@ -190,4 +203,29 @@ fn drain(socket: &Socket, is_nftables: bool, found: &mut Notifications) -> io::R
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::{contacted, netns, nft, socket};
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_rule_changes_of_other_sockets_are_delivered() {
+        let create = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+            (netns::current().unwrap(), subscribe().unwrap().1)
+        };
+        let (ns, watcher) = std::thread::spawn(create).join().unwrap();
+        let ns = Arc::new(ns);
+        let own = socket::open_netfilter(Arc::clone(&ns)).await.unwrap();
+        let other = socket::open_netfilter(ns).await.unwrap();
+
+        for (sender, is_delivered) in [(own, false), (other, true)] {
+            nft::commit(&sender, &contacted::remove_index()).unwrap();
+            assert_eq!(receive(&watcher, &mut [0; 16]).is_ok(), is_delivered);
+        }
+    }
 }
