@@ -61,6 +61,11 @@ impl RaftStore {
         self.consensus.state().borrow().state.clone()
     }
 
+    /// Like [`Self::stale`], without the clone of about a hundred tables. No entry is published while `read` runs.
+    pub(crate) fn peek<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.consensus.state().borrow().state)
+    }
+
     /// Linearizable read: returns a state with every write acknowledged before this call.
     ///
     /// # Errors
@@ -173,8 +178,11 @@ impl RaftStore {
     /// The applied state is at least as new as the one that the changes were made from. If a service has changed
     /// since, its patch is refused as stale.
     fn compacted(&self, changes: Vec<Change>) -> Vec<Change> {
-        let state = self.stale();
-        changes.into_iter().map(|it| state.compacted(it)).collect()
+        let compact = |change| match change {
+            Change::PutService(_) => self.peek(|state| state.compacted(change)),
+            _ => change,
+        };
+        changes.into_iter().map(compact).collect()
     }
 }
 

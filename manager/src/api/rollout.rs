@@ -347,13 +347,15 @@ impl Control {
             if resumes {
                 changes.extend(stop_failed_tasks(&state, &old, self.store.now()));
             }
+            // Holding the state would keep alive everything that other commands replace meanwhile.
+            drop(state);
             let response = Answer::Service(old.id);
             match self.commit(request.request, response, changes).await {
                 Ok(_) => known = Some(old.id),
                 Err(status) if status.code() == Code::Aborted => continue,
                 Err(status) => return Err(status),
             }
-            let service = known.and_then(|id| self.store.stale().service(id).cloned());
+            let service = known.and_then(|id| self.store.peek(|state| state.service(id).cloned()));
             let service = service.ok_or_else(|| {
                 Status::unavailable("the service was changed concurrently; try again")
             })?;
@@ -383,15 +385,19 @@ fn check_access(state: &State, old: &Service, made: &ServiceWrite) -> Result<(),
 fn written(state: &State, old: &Service, made: ServiceWrite) -> Vec<Change> {
     let (job, mut new) = (made.job, made.service);
     let job = job.map(|job| Change::PutService(Arc::new(job)));
+    if reached(state, Feature::ServicePatches).is_ok() {
+        // It is proposed as a patch.
+        return job
+            .into_iter()
+            .chain([Change::PutService(Arc::new(new))])
+            .collect();
+    }
+
     let put = Change::PutService(Arc::new(new.clone()));
     let whole = Entry {
         changes: job.iter().cloned().chain([put]).collect(),
         ..Entry::default()
     };
-    if reached(state, Feature::ServicePatches).is_ok() {
-        // It is proposed as a patch.
-        return whole.changes;
-    }
     let is_large = State::encode_entry(&whole).is_ok_and(|it| it.len() > MAX_ENTRY_LEN / 2);
     if is_large || reached(state, Feature::Revisions).is_err() {
         return whole.changes;

@@ -94,7 +94,10 @@ impl v1::control_server::Control for Control {
     ) -> RpcResult<v1::UpdateServiceAnswer> {
         let always_revises = skep_proto::engine_api::is_caller(&request);
         let mut message = request.into_inner();
-        if let Ok(old) = resolve::service(&self.store.stale(), &message.reference) {
+        if let Ok(old) = self
+            .store
+            .peek(|state| resolve::service(state, &message.reference))
+        {
             super::keep_unknown_settings(&mut message, &old.spec);
         }
         let from = message.registry_auth_from();

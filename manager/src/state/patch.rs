@@ -22,19 +22,20 @@ pub struct ServicePatch {
 }
 
 impl ServicePatch {
-    fn between(old: Option<&Service>, new: &Service) -> Self {
+    fn between(old: Option<&Service>, mut service: Service) -> Self {
         let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
         // A patch of an outdated version is rejected as stale. Keep it small, because a size error would not be
         // retried.
-        let stale = old.map_or(new.version != 0, |old| old.version > new.version);
-        let mut service = new.clone();
+        let stale = old.map_or(service.version != 0, |old| old.version > service.version);
         let mut abandoned_revisions = Vec::new();
         service.history.retain(|revision| {
             let before = old.and_then(|old| old.kept(revision.number));
-            let marked = before.filter(|it| !it.abandoned).map(|it| Revision {
-                abandoned: true,
-                ..it.clone()
-            });
+            let marked = before
+                .filter(|it| revision.abandoned && !it.abandoned)
+                .map(|it| Revision {
+                    abandoned: true,
+                    ..it.clone()
+                });
             let marked = marked.as_ref() == Some(revision);
             let stored = stale || marked || before == Some(revision);
             abandoned_revisions.extend(marked.then_some(revision.number));
@@ -85,7 +86,10 @@ impl State {
         match change {
             Change::PutService(new) if level >= Feature::ServicePatches.level() => {
                 let old = self.service(new.id).map(|old| &**old);
-                Change::PatchService(Arc::new(ServicePatch::between(old, &new)))
+                Change::PatchService(Arc::new(ServicePatch::between(
+                    old,
+                    Arc::unwrap_or_clone(new),
+                )))
             }
             change => change,
         }
