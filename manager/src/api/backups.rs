@@ -337,6 +337,7 @@ impl Backups for Control {
             start_ms: millis(restore.start_time),
             renamed: restore.renamed.clone(),
             obstacle: restore.obstacle.clone(),
+            missing_bytes: restore.missing_bytes,
             loading: restore
                 .dump
                 .is_some_and(|stage| stage != DumpStage::Preparing),

@@ -71,6 +71,7 @@ pub(crate) fn plan(
         dump: snapshot.is_dump.then_some(DumpStage::Preparing),
         trial: None,
         readers: BTreeMap::new(),
+        missing_bytes: 0,
     };
     choose_sources(state, &mut restore, service, snapshot, node)?;
 

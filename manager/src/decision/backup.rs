@@ -58,6 +58,8 @@ pub enum BackupOutput {
     Maintained(bool),
     /// For a drill: the source that stands in for each.
     Fetched(BTreeMap<String, String>),
+    /// The number of bytes by which a dump of the loaded data is smaller than the backup.
+    Loaded(u64),
     /// The new names of the copies that the node had.
     Installed(Vec<String>),
     /// Whether the task has a health check.

@@ -280,6 +280,7 @@ fn write_restore(restore: &Restore) -> stored::BackupRestore {
         renamed: restore.renamed.clone(),
         obstacle: restore.obstacle.clone(),
         stored_as: restore.stored_as.clone(),
+        missing_bytes: restore.missing_bytes,
         dump: dump.map_or(0, |(_, number)| (*number).into()),
         trial: restore.trial.map(|trial| stored::BackupTrial {
             backup_time: trial.backup_time.unix_millis(),
@@ -315,6 +316,7 @@ fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
         renamed: from.renamed,
         obstacle: from.obstacle,
         stored_as: from.stored_as,
+        missing_bytes: from.missing_bytes,
         dump: dump.map(|(stage, _)| *stage),
         trial: from.trial.map(|trial| Trial {
             backup_time: WallTime::from_unix_millis(trial.backup_time),

@@ -213,6 +213,8 @@ pub(crate) struct Restore {
     pub(crate) trial: Option<Trial>,
     /// The services whose tasks it has replaced because they read a bind mount, each with the number of tasks that ran.
     pub(crate) readers: BTreeMap<String, u32>,
+    /// By how much a dump of the loaded data is smaller than the backup.
+    pub(crate) missing_bytes: u64,
 }
 
 /// The steps of [`Phase::Fetching`] that turn a dump into new copies.

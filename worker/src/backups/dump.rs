@@ -77,8 +77,9 @@ pub(super) type FirstError = Arc<OnceLock<String>>;
 /// Every load of `pg_dumpall` finds that its own role exists already.
 fn find_error(output: &[u8]) -> Option<String> {
     let is_error = |line: &&str| {
-        let mut words = line.split([' ', ':']);
-        words.any(|word| matches!(word, "ERROR" | "ERR")) && !line.ends_with("already exists")
+        let mut words = line.split([' ', ':', '(', ')', '[', ']']);
+        words.any(|word| word == "ERR" || word.eq_ignore_ascii_case("error"))
+            && !line.ends_with("already exists")
     };
     let text = String::from_utf8_lossy(output);
     let line = text.lines().find(is_error)?.replace(char::is_control, " ");
@@ -100,6 +101,8 @@ fn verdict(mut process: Process, name: &'static str, first_error: FirstError) ->
                 () = process.control.lingers() => {}
             }
         }
+        // The last line may have no end.
+        observe(&tail);
         (process.control.wait().await.code, tail)
     }));
     Box::pin(async move {
@@ -261,6 +264,7 @@ mod tests {
             ),
             ("ERROR 1062 (23000) at line 4: Duplicate entry", true),
             (r#"ERROR:  role "postgres" already exists"#, false),
+            ("continuing through error: E11000 duplicate key", true),
             ("errors: 0, replies: 9", false),
         ] {
             let found = super::find_error(format!("SET\n{line}\nCOPY 5\n").as_bytes());

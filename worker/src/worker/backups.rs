@@ -154,12 +154,14 @@ impl NodeBackups for BackupServer {
     async fn load_dump(
         &self,
         request: Request<v2::LoadDumpRequest>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+    ) -> RpcResult<v2::LoadDumpResponse> {
         let mut message = self.admit(request)?;
         let restore =
             Restore::open(&self.backups, message.restore.take().unwrap_or_default()).await?;
-        restore.load(message).await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        let missing_bytes = restore.load(message).await?;
+        Ok(Response::new(message!(v2::LoadDumpResponse {
+            missing_bytes
+        })))
     }
 
     async fn check_repository(

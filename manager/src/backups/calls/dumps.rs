@@ -80,7 +80,11 @@ impl BackupCalls {
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
         let commands = state.service_named(&restore.service).and_then(|service| {
             let options = BackupOptions::of(&service.spec);
-            Some((options.load()?, options.dump()?, options.load_tolerance()))
+            Some((
+                options.load()?,
+                options.dump()?,
+                options.load_tolerance(restore.is_drill),
+            ))
         });
         let (command, dump_command, tolerance) =
             commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
@@ -112,7 +116,7 @@ impl BackupCalls {
             Err(status) if is_retry && status.code() == Code::Aborted => {
                 Err(Status::failed_precondition(status.message()))
             }
-            loaded => loaded.map(|_| BackupOutput::Done),
+            loaded => Ok(BackupOutput::Loaded(loaded?.get_ref().missing_bytes)),
         }
     }
 }

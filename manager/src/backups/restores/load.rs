@@ -4,7 +4,7 @@ use skep_proto::task::TaskState;
 
 use super::Step;
 use crate::backups::{Outcome, drill};
-use crate::decision::BackupCall;
+use crate::decision::{BackupCall, BackupOutput};
 use crate::plan::attempt;
 use crate::state::backups::{DumpStage, Restore};
 
@@ -39,6 +39,10 @@ impl Step<'_> {
             let call = BackupCall::Load(self.id, task.id);
             return match self.call(call.clone()) {
                 Outcome::Pending => self.note_obstacle(call),
+                Outcome::Returned(&BackupOutput::Loaded(missing_bytes)) => Some(Restore {
+                    missing_bytes,
+                    ..self.next_stage()
+                }),
                 Outcome::Returned(_) => Some(self.next_stage()),
                 Outcome::Failed(error)
                     if task.status.state.ended() && task.status.state != TaskState::Complete =>

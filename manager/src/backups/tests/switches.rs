@@ -68,7 +68,7 @@ fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() 
             let call = BackupCall::Load(RESTORE, world.state.tasks_of(loader).next().unwrap().id);
             let succeeds = failing != Some(stage);
             let result = succeeds
-                .then_some(BackupOutput::Done)
+                .then_some(BackupOutput::Loaded(70))
                 .ok_or(ErrorKind::Refused);
             end(&mut world, call, result);
             world.run(10);
@@ -81,6 +81,8 @@ fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() 
         }
 
         if loads {
+            elect_from_snapshot(&mut world);
+            assert_eq!(world.state.restores()[&RESTORE].missing_bytes, 70);
             install(&mut world);
         }
         assert_eq!(finish(&mut world).is_empty(), loads);

@@ -101,14 +101,14 @@ impl Restore {
     }
 
     /// Streams the dump of a backup into a command. That outlasts the call, and ends with the task at the latest. A repeated
-    /// call, such as that of a new leader, waits for its turn and gets the result.
-    pub(crate) async fn load(self, request: v2::LoadDumpRequest) -> Result<(), BackupError> {
+    /// call, such as that of a new leader, waits for its turn and gets the result. A verification returns the number of missing bytes.
+    pub(crate) async fn load(self, request: v2::LoadDumpRequest) -> Result<u64, BackupError> {
         let work = tokio::spawn(async move {
             if request.verify {
                 return self.verify(request).await;
             }
             if self.step(Self::has_loaded).await? {
-                return Ok(());
+                return Ok(0);
             }
             let repository = Repository::new(&self.backups, request.repository)?;
             let command = request.load.unwrap_or_default();
@@ -128,7 +128,8 @@ impl Restore {
                 Err(error) => Err(error),
             };
             let restore = self.clone();
-            blocking(move || loaded.map_err(|error| restore.record_failure(error))).await
+            blocking(move || loaded.map_err(|error| restore.record_failure(error))).await?;
+            Ok(0)
         });
         work.await
             .map_err(|error| BackupError::Failed(error.to_string()))?
@@ -213,6 +214,7 @@ impl Restore {
                 empty,
                 stored: bytes.load(Ordering::Relaxed),
                 load_error: first_error.get().cloned(),
+                missing: 0,
             },
             before,
             origins,

@@ -118,11 +118,18 @@ impl Plan {
     }
 
     /// Returns the end of the sentence that reports success.
-    fn exceptions(&self) -> String {
-        if self.missing.is_empty() {
+    fn exceptions(&self, status: &v2::GetRestoreResponse) -> String {
+        let mut missing = self.missing.clone();
+        if status.missing_bytes > 0 {
+            missing.push(format!(
+                "{} bytes of the dump, which --backup-load-tolerance allows",
+                status.missing_bytes
+            ));
+        }
+        if missing.is_empty() {
             return String::new();
         }
-        format!(", except for {}", self.missing.join(", "))
+        format!(", except for {}", missing.join(", "))
     }
 
     async fn start(&self, client: &Client) -> anyhow::Result<()> {
@@ -217,7 +224,7 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
     );
     output::line(&format!(
         "Restored {service} on {node}{}.",
-        plan.exceptions()
+        plan.exceptions(&status)
     ))?;
     Ok(ExitCode::SUCCESS)
 }
@@ -254,7 +261,7 @@ pub(in crate::commands) async fn drill(
         rounded(status.fetch_ms + status.start_ms),
         rounded(status.fetch_ms),
         rounded(status.start_ms),
-        plan.exceptions()
+        plan.exceptions(&status)
     ))?;
     Ok(ExitCode::SUCCESS)
 }

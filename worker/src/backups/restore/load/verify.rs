@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use skep_proto::wire::v2;
 
 use super::{LOADED, Restore, SAVED, exists, interrupted, servers, sync};
-use crate::backups::{BackupError, dump};
+use crate::backups::{BackupError, blocking, dump};
 
 /// Dumps of the same data differ in their times and counters, so only sizes are compared. Those differ by up to this.
 const NOISE_BYTES: u64 = 8;
@@ -21,6 +21,8 @@ pub(super) struct DumpSizes {
     pub(super) stored: u64,
     /// What the load command has printed, though it has succeeded.
     pub(super) load_error: Option<String>,
+    /// What the dump after the load lacks, once that is verified.
+    pub(super) missing: u64,
 }
 
 impl DumpSizes {
@@ -55,28 +57,26 @@ impl Restore {
         sync(&self.directory)
     }
 
-    /// Returns `None` if an earlier call has verified the load.
-    fn sizes_to_verify(&self) -> Result<Option<DumpSizes>, BackupError> {
-        if exists(&self.directory.join(LOADED)) {
-            return Ok(None);
-        }
+    /// Also returns whether an earlier call has verified the load.
+    fn read_sizes(&self) -> Result<(DumpSizes, bool), BackupError> {
         let text = fs::read(self.directory.join(SAVED)).map_err(|_| interrupted())?;
-        serde_json::from_slice(&text)
-            .map(Some)
-            .map_err(|_| interrupted())
+        let sizes = serde_json::from_slice(&text).map_err(|_| interrupted())?;
+        Ok((sizes, exists(&self.directory.join(LOADED))))
     }
 
-    fn mark_verified(&self) -> Result<(), BackupError> {
+    fn mark_verified(&self, sizes: &DumpSizes) -> Result<(), BackupError> {
+        self.save_sizes(sizes)?;
         for path in self.load_paths()? {
             sync(&path)?;
         }
         self.mark(LOADED)
     }
 
-    pub(super) async fn verify(&self, request: v2::LoadDumpRequest) -> Result<(), BackupError> {
-        let Some(sizes) = self.step(Self::sizes_to_verify).await? else {
-            return Ok(());
-        };
+    pub(super) async fn verify(&self, request: v2::LoadDumpRequest) -> Result<u64, BackupError> {
+        let (mut sizes, is_verified) = self.step(Self::read_sizes).await?;
+        if is_verified {
+            return Ok(sizes.missing);
+        }
         let task = request.load.unwrap_or_default().task;
         let container = dump::container(&self.backups, &task).map_err(|_| {
             BackupError::Failed("the task on the loaded data is not running".to_owned())
@@ -101,15 +101,20 @@ impl Restore {
         let missing = sizes.missing_percent(bytes);
         if missing > request.tolerance.into() {
             return Err(BackupError::Refused(format!(
-                "{missing}% of the data is missing after a restart: the service's dump has {bytes} bytes, against {} in the backup and {} before the load; \
-                 load the dump through the server, and have the server save its data in a volume. If keys have expired or the \
-                 dump command has changed, raise the service's --backup-load-tolerance",
+                "up to {missing}% of the data is missing after a restart: the service's dump has {bytes} bytes, against {} in the backup and {} before the load; \
+                 load the dump through the server, and have the server save its data in a volume. If keys have expired, or the dump \
+                 holds statistics, update the service with --backup-load-tolerance {missing}",
                 sizes.stored, sizes.empty
             )));
         }
 
+        if missing > 0 {
+            // A service that has only its seed data lacks all of the backup.
+            sizes.missing = sizes.stored.checked_sub(bytes).unwrap_or(sizes.stored);
+        }
         servers::stop(&container).await?;
-        self.step(Self::mark_verified).await
+        let restore = self.clone();
+        blocking(move || restore.mark_verified(&sizes).map(|()| sizes.missing)).await
     }
 }
 
@@ -137,6 +142,7 @@ mod tests {
                 empty,
                 stored,
                 load_error: None,
+                missing: 0,
             };
             assert_eq!(sizes.missing_percent(bytes), missing, "{bytes} of {stored}");
         }
