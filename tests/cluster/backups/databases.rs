@@ -290,7 +290,11 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.fails("backup restore db", "of the data is missing");
 
     update("--env-add=SAVE=60 1");
-    site.ok("backup restore db");
+    let ended = site.cluster.skep_output(ON, "backup restore db");
+    assert!(
+        ended.code == 0 && !ended.err.contains("still used"),
+        "{ended:?}"
+    );
     assert_eq!(site.exec(ON, "db", REDIS.check), "42");
 
     // A load that leaves out one of two keys, as if it had expired.

@@ -191,7 +191,7 @@ impl Restore {
             return self.step(Self::prepare_load).await;
         }
         if self.is_dump {
-            self.step(Self::stage_loaded).await?;
+            self.stage_when_unused().await?;
         } else if self.step(Self::prepare).await? {
             for (target, sources) in self.targets() {
                 let stored = Vec::from_iter(sources.iter().map(|source| self.stored(source)));

@@ -13,7 +13,7 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::TaskId;
@@ -33,6 +33,7 @@ const LOADED: &str = "loaded";
 const SAVED: &str = "saved";
 /// The load command runs already, and some servers close a connection that is idle for long.
 const EMPTY_DUMP_TIMEOUT: Duration = Duration::from_secs(3);
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A dump that the load command has accepted.
 struct Streamed {
@@ -283,8 +284,20 @@ impl Restore {
         )))
     }
 
-    /// Puts the loaded copies where a download would have left them.
-    pub(super) fn stage_loaded(&self) -> Result<(), BackupError> {
+    /// Puts the loaded copies where a download would have left them, once the container of the last task is removed.
+    pub(super) async fn stage_when_unused(&self) -> Result<(), BackupError> {
+        let started = Instant::now();
+        loop {
+            match self.step(Self::stage_loaded).await {
+                Err(BackupError::Busy(_)) if started.elapsed() < REMOVAL_TIMEOUT => {
+                    tokio::time::sleep(REMOVAL_TIMEOUT / 100).await;
+                }
+                staged => return staged,
+            }
+        }
+    }
+
+    fn stage_loaded(&self) -> Result<(), BackupError> {
         if exists(&self.directory.join(FETCHED)) {
             return Ok(());
         }
