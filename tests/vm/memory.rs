@@ -95,7 +95,7 @@ fn leaks_a_greedy_build_and_endless_forks_hurt_only_themselves() {
         "the limit follows",
         "grep -x 750 /sys/fs/cgroup/skep/pids.max",
     );
-    run_service(&machine, "forks", FORKS);
-    machine.run("skep service logs forks | grep \"can't fork\"");
+    let task = run_service(&machine, "forks", FORKS);
+    assert!(task.contains("node ran out of process IDs"), "{task}");
     check("the forks");
 }

@@ -5,6 +5,7 @@
 
 mod decide;
 mod measure;
+mod pids;
 #[cfg(test)]
 mod tests;
 
@@ -14,13 +15,18 @@ use std::time::{Duration, Instant};
 
 use super::marks::Mark;
 use super::settings::read;
-use super::{Cgroups, write};
-use decide::{Consumer, Sample, Shortage};
+use super::{Cgroups, Group, write};
+use decide::{Consumer, MIB, Sample, Shortage};
+use pids::PidShortage;
 
 /// How long a kill stays in the report, as a kill at a task's own limit stays a problem.
 const KILL_REPORTED: Duration = Duration::from_secs(600);
 /// While memory is plentiful, the containers are measured only this often.
 const BASELINE_INTERVAL: Duration = Duration::from_secs(30);
+/// The same while it is low, and their use does not change.
+const STEADY_INTERVAL: Duration = Duration::from_secs(1);
+/// The kernel's OOM killer compares processes, so it would spare a container with many small ones, or with files in memory.
+const SUSPECT_SCORE: i32 = 1000;
 const DEFAULT_RESERVED_PIDS: u64 = 1000;
 
 /// What containers must leave to the machine. `None` is the default for its size, and 0 turns a protection off.
@@ -52,11 +58,17 @@ pub struct Guard {
     settings: GuardSettings,
     started: Instant,
     shortage: Shortage,
+    pid_shortage: PidShortage,
+    /// While memory is low: the container that would be evicted, whose processes the kernel kills first.
+    suspect: Option<String>,
+    /// The sample at which the containers were last measured for that.
+    examined: Sample,
+    low_since: Instant,
     /// What each container used when memory was last plentiful.
     baseline: BTreeMap<String, u64>,
     baseline_due: Instant,
     /// The sum of their reservations then.
-    reserved: u128,
+    reserved: Option<u128>,
     /// The counts of the kernel's kills, of the machine and in each container.
     machine_kills: u64,
     container_kills: BTreeMap<String, u64>,
@@ -71,13 +83,17 @@ impl Guard {
         let guard = Self {
             machine_kills: measure::machine_kills(),
             container_kills: measure::container_kills(&cgroups),
+            pid_shortage: PidShortage::new(&cgroups),
             cgroups,
             settings,
+            suspect: None,
+            examined: Sample::default(),
+            low_since: Instant::now(),
             started: Instant::now(),
             shortage: Shortage::default(),
             baseline: BTreeMap::new(),
             baseline_due: Instant::now(),
-            reserved: 0,
+            reserved: None,
             warning: None,
             last_kill: None,
         };
@@ -91,7 +107,8 @@ impl Guard {
         let kill = self
             .last_kill
             .as_ref()
-            .filter(|(at, _)| at.elapsed() < KILL_REPORTED);
+            .filter(|(at, _)| at.elapsed() < KILL_REPORTED)
+            .filter(|(at, _)| self.warning.is_none() || *at >= self.low_since);
         kill.map(|(_, pressure)| pressure)
             .or(self.warning.as_ref())
             .cloned()
@@ -99,36 +116,71 @@ impl Guard {
 
     /// Sets the limits, kills a container if that is necessary, and returns the time until the next check.
     pub fn check(&mut self) -> Duration {
+        self.check_pids();
         let Some(sample) = measure::sample(&self.cgroups, self.started.elapsed()) else {
             return BASELINE_INTERVAL;
         };
         self.limit_memory(&sample);
-        self.note_kernel_kills();
+        let was_low = self.warning.is_some();
+        if !was_low {
+            self.low_since = Instant::now();
+        }
+        let killed = self.note_kernel_kills();
 
         let threshold = self.settings.threshold(sample.capacity);
         let must_evict = self.shortage.must_evict(&sample, threshold);
-        let is_low = decide::is_low(&sample, self.settings, self.warning.is_some());
-        if !is_low && must_evict.is_none() {
+        if !decide::is_low(&sample, self.settings, was_low) && must_evict.is_none() {
             self.warning = None;
+            if self.suspect.is_some() {
+                self.renew_scores(&measure::consumers(&self.cgroups), None);
+            }
             self.renew_baseline();
             return decide::pause(&sample);
         }
 
-        let consumers = measure::consumers(&self.cgroups);
-        if self.warning.is_none() {
-            self.renew_scores(&consumers);
-        }
-        let grown = decide::grown(&consumers, &self.baseline);
-        self.warning = Some(MemoryPressure {
-            grown,
-            killed: None,
-        });
-        if let Some(min_excess) = must_evict
-            && let Some(victim) = decide::victim(&consumers, sample.capacity, min_excess)
-        {
-            self.evict(victim);
+        let is_steady = sample.used.abs_diff(self.examined.used) < MIB
+            && sample.at < self.examined.at + STEADY_INTERVAL;
+        if !was_low || !is_steady || must_evict.is_some() || !killed.is_empty() {
+            self.examine(sample, must_evict, &killed);
         }
         decide::pause(&sample)
+    }
+
+    /// Finds the container that causes a lack of memory. The kernel has just killed processes in `killed`.
+    fn examine(&mut self, sample: Sample, must_evict: Option<u64>, killed: &[String]) {
+        self.examined = sample;
+        let consumers = measure::consumers(&self.cgroups);
+        // With a smaller excess, a new leak could overtake it before the next check.
+        let suspect = decide::victim(&consumers, sample.capacity, sample.available);
+        let name = suspect.map(|suspect| suspect.name.clone());
+        if self.warning.is_none() || self.suspect != name {
+            self.renew_scores(&consumers, name);
+        }
+        self.warning = Some(MemoryPressure {
+            grown: decide::grown(&consumers, &self.baseline),
+            killed: None,
+        });
+
+        // Two thresholds allow for the kernel's own memory, which is not measured on cgroup v1.
+        let is_still_short = sample.available / 2 < self.settings.threshold(sample.capacity);
+        let victim = must_evict
+            .and_then(|min_excess| decide::victim(&consumers, sample.capacity, min_excess))
+            .or(suspect.filter(|suspect| is_still_short && killed.contains(&suspect.name)));
+        if let Some(victim) = victim {
+            self.evict(victim);
+        }
+    }
+
+    fn check_pids(&mut self) {
+        if self.settings.reserved_pids != Some(0)
+            && let Some(name) = self.pid_shortage.victim(&self.cgroups)
+        {
+            tracing::warn!(
+                container.id = name,
+                "the node is out of process IDs; killing the container that has the most"
+            );
+            kill(&self.cgroups.existing(&name), Mark::EvictedForPids);
+        }
     }
 
     fn renew_baseline(&mut self) {
@@ -142,8 +194,8 @@ impl Guard {
             .iter()
             .map(|consumer| u128::from(consumer.reservation))
             .sum();
-        if std::mem::replace(&mut self.reserved, reserved) != reserved {
-            self.renew_scores(&consumers);
+        if self.reserved.replace(reserved) != Some(reserved) {
+            self.renew_scores(&consumers, None);
         }
         self.baseline = consumers
             .into_iter()
@@ -153,12 +205,16 @@ impl Guard {
 
     /// A score depends on the reservation and on the node's memory, and either may have changed since the container started.
     /// An earlier release has set none.
-    fn renew_scores(&self, consumers: &[Consumer]) {
+    fn renew_scores(&mut self, consumers: &[Consumer], suspect: Option<String>) {
+        self.suspect = suspect;
         for consumer in consumers.iter().filter(|consumer| consumer.oom_score == 0) {
             let group = self.cgroups.existing(&consumer.name);
-            let score = self
+            let mut score = self
                 .cgroups
                 .choose_oom_score(&group, 0, Some(consumer.reservation));
+            if self.suspect.as_ref() == Some(&consumer.name) {
+                score = SUSPECT_SCORE;
+            }
             for pid in group.processes() {
                 // The process may have exited.
                 let _ = std::fs::write(format!("/proc/{pid}/oom_score_adj"), score.to_string());
@@ -173,23 +229,18 @@ impl Guard {
             reserved = victim.reservation,
             "the node is out of memory; killing the container that is furthest above its reservation"
         );
-        let group = self.cgroups.existing(&victim.name);
-        if let Some(path) = group.memory_path() {
-            Mark::Evicted.set(path, &true);
-        }
-        group.kill_once();
-        // In cgroup v1, a paused process does not die. If this fails, the next check tries again.
-        let _ = group.set_frozen(false);
+        kill(&self.cgroups.existing(&victim.name), Mark::Evicted);
 
         self.shortage = Shortage::default();
         self.note_kill(victim.name.clone());
     }
 
-    /// A program can allocate faster than the guard looks.
-    fn note_kernel_kills(&mut self) {
+    /// A program can allocate faster than the guard looks. Returns the containers with a new kill for the node's lack of memory.
+    fn note_kernel_kills(&mut self) -> Vec<String> {
+        let mut killed = Vec::new();
         let count = measure::machine_kills();
         if std::mem::replace(&mut self.machine_kills, count) == count {
-            return;
+            return killed;
         }
         let counts = measure::container_kills(&self.cgroups);
         for (name, count) in &counts {
@@ -197,9 +248,11 @@ impl Guard {
                 && !self.cgroups.existing(name).has_reached_memory_limit()
             {
                 self.note_kill(name.clone());
+                killed.push(name.clone());
             }
         }
         self.container_kills = counts;
+        killed
     }
 
     fn note_kill(&mut self, name: String) {
@@ -214,7 +267,7 @@ impl Guard {
         self.last_kill = Some((Instant::now(), pressure));
     }
 
-    fn limit_memory(&self, sample: &Sample) {
+    fn limit_memory(&mut self, sample: &Sample) {
         let wanted = decide::memory_limit(sample, self.settings);
         let parent = self.cgroups.all_containers();
         let Some(path) = parent.memory_path() else {
@@ -227,13 +280,13 @@ impl Guard {
         };
         file.set(path, sample.limit, wanted);
         if parent.memory_limit() != sample.limit {
-            self.renew_scores(&measure::consumers(&self.cgroups));
+            self.renew_scores(&measure::consumers(&self.cgroups), self.suspect.clone());
         }
     }
 
     fn limit_pids(&self) {
         let parent = self.cgroups.all_containers();
-        let Some(path) = parent.legacy("pids").or(parent.unified.as_deref()) else {
+        let Some(path) = parent.pids_path() else {
             return;
         };
         let reserved = self.settings.reserved_pids.unwrap_or(DEFAULT_RESERVED_PIDS);
@@ -241,6 +294,15 @@ impl Guard {
         let wanted = total.map(|total| total.saturating_sub(reserved).max(total / 2));
         PIDS.set(path, read(path, PIDS.name).parse().ok(), wanted);
     }
+}
+
+fn kill(group: &Group, cause: Mark) {
+    if let Some(path) = group.memory_path() {
+        cause.set(path, &true);
+    }
+    group.kill_once();
+    // In cgroup v1, a paused process does not die. If this fails, the next check tries again.
+    let _ = group.set_frozen(false);
 }
 
 /// A limit of the parent cgroup.

@@ -13,6 +13,8 @@ pub(super) enum Mark {
     OomScore,
     /// The node has killed the container to free memory.
     Evicted,
+    /// The same, to free process IDs.
+    EvictedForPids,
     /// The limits that the daemon has set on the parent. Any other is an administrator's.
     OwnMemoryLimit,
     OwnPidsLimit,
@@ -24,6 +26,7 @@ impl Mark {
             Self::Reservation => "user.skep.reservation",
             Self::OomScore => "user.skep.oom-score",
             Self::Evicted => "user.skep.evicted",
+            Self::EvictedForPids => "user.skep.evicted-for-pids",
             Self::OwnMemoryLimit => "user.skep.memory-limit",
             Self::OwnPidsLimit => "user.skep.pids-limit",
         }

@@ -63,6 +63,17 @@ impl Group {
         self.legacy("memory").or(self.unified.as_deref())
     }
 
+    pub(super) fn pids_path(&self) -> Option<&Path> {
+        self.legacy("pids").or(self.unified.as_deref())
+    }
+
+    /// Whether the node has killed the container to free process IDs.
+    pub(crate) fn is_evicted_for_pids(&self) -> bool {
+        self.memory_path()
+            .and_then(|path| Mark::EvictedForPids.get(path))
+            == Some(true)
+    }
+
     /// Whether the node has killed the container to free memory.
     pub(crate) fn is_evicted(&self) -> bool {
         self.memory_path().and_then(|path| Mark::Evicted.get(path)) == Some(true)

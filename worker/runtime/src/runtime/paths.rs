@@ -79,7 +79,12 @@ impl Record {
             Some(_) => self.group.has_reached_memory_limit(),
             None => self.memory_limit.is_some(),
         };
-        if ended.code != 0 && self.group.is_evicted() || ended.out_of_memory && !is_own_fault() {
+        if ended.code != 0 && self.group.is_evicted_for_pids() {
+            ended.reason =
+                Some("killed: its node ran out of process IDs, and it had the most".to_owned());
+        } else if ended.code != 0 && self.group.is_evicted()
+            || ended.out_of_memory && !is_own_fault()
+        {
             ended.out_of_memory = true;
             ended.reason = Some("killed: its node ran out of memory".to_owned());
         }

@@ -7,7 +7,7 @@ use super::GuardSettings;
 
 pub(super) const MIB: u64 = 1 << 20;
 /// A shorter lack of memory is a peak, which the kernel's OOM killer handles if it must.
-const LASTING: Duration = Duration::from_secs(1);
+pub(super) const LASTING: Duration = Duration::from_secs(1);
 /// Without growth, programs must have waited for memory for half of this time.
 const STALL_WINDOW: Duration = Duration::from_secs(4);
 /// Memory is low below this many eviction thresholds, and until there is one more.
@@ -80,9 +80,9 @@ pub(super) fn is_low(sample: &Sample, settings: GuardSettings, was_low: bool) ->
             .saturating_mul(factor)
 }
 
-/// The time in which a leak of 500 MiB a second takes what is left.
+/// The time in which a leak of 2 GiB a second takes what is left.
 pub(super) fn pause(sample: &Sample) -> Duration {
-    Duration::from_millis((sample.available / MIB * 2).clamp(200, 2000))
+    Duration::from_millis((sample.available / MIB / 2).clamp(50, 2000))
 }
 
 /// Follows a lack of memory. A node that is merely full, and works, loses no container.
@@ -133,13 +133,14 @@ impl Shortage {
     }
 }
 
-/// Returns the container that is furthest above its reservation. A user's own score counts in its place, as in the kernel.
+/// Returns the container that is furthest above its reservation. A user's own score counts in its place, as in the kernel,
+/// but a negative one never protects less.
 pub(super) fn victim(consumers: &[Consumer], capacity: u64, min_excess: u64) -> Option<&Consumer> {
     let excess = |consumer: &&Consumer| {
-        let allowance = match consumer.oom_score {
-            0 => i128::from(consumer.reservation),
-            score => i128::from(-score) * i128::from(capacity) / 1000,
-        };
+        let mut allowance = i128::from(-consumer.oom_score) * i128::from(capacity) / 1000;
+        if consumer.oom_score <= 0 {
+            allowance = allowance.max(consumer.reservation.into());
+        }
         i128::from(consumer.used) - allowance
     };
     let killable = consumers

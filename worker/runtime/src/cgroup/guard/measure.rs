@@ -99,7 +99,7 @@ impl Use {
 }
 
 /// Returns the containers and builds by name. A leading underscore marks skep's own cgroups.
-fn containers(cgroups: &Cgroups) -> Vec<(String, Group)> {
+pub(super) fn containers(cgroups: &Cgroups) -> Vec<(String, Group)> {
     let parent = cgroups.all_containers();
     let Some(top) = parent.memory_path() else {
         return Vec::new();

@@ -97,6 +97,11 @@ fn the_victim_is_furthest_above_its_reservation() {
             Some("app"),
         ),
         (
+            consumer("db", 450, 500, -100),
+            consumer("app", 200, 0, 0),
+            Some("app"),
+        ),
+        (
             consumer("db", 2000, 0, -1000),
             consumer("app", 9, 10, 0),
             None,

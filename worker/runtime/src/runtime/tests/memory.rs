@@ -162,6 +162,69 @@ async fn the_guard_warns_and_then_kills_the_container_that_leaks() {
 }
 
 #[tokio::test]
+async fn the_kernel_takes_the_container_furthest_above_its_reservation_first_while_memory_is_low() {
+    if std::fs::read_to_string("/proc/swaps").is_ok_and(|swaps| swaps.lines().count() > 1) {
+        let notice = b"SKIPPED the score of a leak: it would first fill this machine's swap\n";
+        return io::Write::write_all(&mut io::stderr(), notice).unwrap();
+    }
+    let _log = KERNEL_LOG.read().await;
+    let (rig, database) = node_with_database("suspect").await;
+    let settings = GuardSettings {
+        eviction_threshold: Some(0),
+        ..GuardSettings::default()
+    };
+    let mut guard = Guard::new(rig.runtime.cgroups().clone(), settings);
+    let mut plan = rig.plan("earlier", "exec tail /dev/zero");
+    plan.limits.memory_bytes = Some(512 << 20);
+    let earlier = rig.runtime.create(&plan.bundle()).await.unwrap();
+    earlier.start().await.unwrap();
+    earlier.wait().await;
+    limit_node(&rig, 4 << 30);
+    guard.check();
+    assert_eq!(guard.pressure().unwrap().killed.as_deref(), Some("earlier"));
+
+    let plan = rig.plan("leak", "dd if=/dev/zero bs=300M count=1 | sleep 99");
+    let leak = rig.runtime.create(&plan.bundle()).await.unwrap();
+    leak.start().await.unwrap();
+    let before = score(&leak);
+    limit_node(&rig, 512 << 20);
+    until("the leak has the highest score", || {
+        guard.check();
+        score(&leak) == 1000
+    })
+    .await;
+    assert!(score(&database) < before);
+    assert_eq!(guard.pressure().unwrap().grown.as_deref(), Some("leak"));
+
+    limit_node(&rig, 4 << 30);
+    guard.check();
+    assert_eq!(score(&leak), before);
+}
+
+#[tokio::test]
+async fn the_guard_kills_the_container_that_takes_all_process_ids() {
+    let (rig, database) = node_with_database("forks").await;
+    let limits = Limits {
+        pids: Some(100),
+        ..Limits::default()
+    };
+    let parent = rig.runtime.cgroups().existing("");
+    parent.update(&Limits::default(), &limits).unwrap();
+    let mut guard = Guard::new(rig.runtime.cgroups().clone(), GuardSettings::default());
+
+    let plan = rig.plan("leak", "(while :; do sleep 99 & done); exec sleep 99");
+    let leak = rig.runtime.create(&plan.bundle()).await.unwrap();
+    leak.start().await.unwrap();
+    until("the leak ends", || {
+        guard.check();
+        leak.ended().is_some()
+    })
+    .await;
+    assert!(leak.wait().await.reason.unwrap().contains("process IDs"));
+    assert_eq!(database.ended(), None);
+}
+
+#[tokio::test]
 async fn the_score_of_a_running_container_follows_a_new_limit_of_its_node() {
     let rig = Rig::new("rescored");
     let mut plan = rig.plan("db", "exec sleep 99");

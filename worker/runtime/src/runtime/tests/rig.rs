@@ -5,7 +5,7 @@ use crate::bundle::{ContainerPlan, Network, RootSource};
 use std::process::Command;
 
 /// What the containers of the tests can run.
-const PROGRAMS: &[&str] = &["sh", "cat", "sleep", "tail", "ls", "readlink"];
+const PROGRAMS: &[&str] = &["sh", "cat", "sleep", "tail", "ls", "readlink", "dd", "rm"];
 /// A deadline for what takes milliseconds.
 pub const SOON: Duration = Duration::from_secs(20);
 
