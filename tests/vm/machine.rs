@@ -32,6 +32,8 @@ pub struct Machine {
     number: usize,
     /// Its memory in MiB, from the next power-on.
     pub memory: u32,
+    /// Its clock counts a nanosecond for each instruction, so that times do not depend on the speed of the emulation.
+    pub counts_instructions: bool,
     /// Whether its address is in a range for documentation, which counts as public.
     is_public: bool,
     has_slow_clock: bool,
@@ -64,6 +66,7 @@ impl Machine {
         Self {
             number,
             memory: MEMORY,
+            counts_instructions: false,
             is_public: false,
             has_slow_clock: false,
             port: 20_000 + u16::try_from(std::process::id() % 20_000).unwrap_or_default(),
@@ -120,6 +123,9 @@ impl Machine {
         let console = fs::File::create(self.path("console")).expect("a console");
         let mut qemu = Command::new("qemu-system-x86_64");
         // Vector instructions are slow to emulate, and the binary has to run without them.
+        if self.counts_instructions {
+            qemu.args(["-icount", "shift=0"]);
+        }
         qemu.args(["-accel", "tcg", "-cpu", "qemu64,+rdrand", "-nodefaults"])
             .args(["-m", &self.memory.to_string()])
             .args([

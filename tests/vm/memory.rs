@@ -18,7 +18,7 @@ const SSH: &str = "ssh -oStrictHostKeyChecking=no -oKexAlgorithms=curve25519-sha
 const DATABASE: &str = "select pg_postmaster_start_time(), count(*) from rows";
 
 fn query(statement: &str) -> String {
-    format!("skep service exec db /usr/lib/postgresql/15/bin/psql -h 127.0.0.1 -tc '{statement}'")
+    format!("skep task exec db /usr/lib/postgresql/15/bin/psql -h 127.0.0.1 -tc '{statement}'")
 }
 
 fn server() -> Machine {
@@ -31,6 +31,7 @@ fn server() -> Machine {
 
     let mut machine = Machine::new(1, &disk::debian(), &archive);
     machine.memory = 1024;
+    machine.counts_instructions = true;
     prepare(&machine);
     for command in [
         "ssh-keygen -qt ed25519 -N '' -f /root/.ssh/id_ed25519 && cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys",
@@ -66,8 +67,9 @@ fn leaks_a_greedy_build_and_endless_forks_hurt_only_themselves() {
     let machine = server();
     let database = machine.run(&query(DATABASE));
     for (name, command) in [("site", SITE), ("ssh", SSH)] {
+        // A subshell would keep the port of the commands open.
         machine.run(&format!(
-            "(while sleep 2; do timeout 5 {command}; echo {name} $?; done) >>/root/answers 2>/dev/null &"
+            r#"setsid -f sh -c "while sleep 2; do timeout 5 {command}; echo {name} \$?; done" >>/root/answers 2>/dev/null"#
         ));
     }
     let check = |what: &str| {
