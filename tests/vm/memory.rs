@@ -14,6 +14,9 @@ const MANY_SMALL: &str = "while sleep 0.3; do dd if=/dev/zero bs=12M count=1 | s
 const FORKS: &str = "sh -c 'while :; do sleep 9999 & done'; exec sleep 20";
 const SITE: &str = "wget -qO /dev/null --tries 1 --header 'Host: web.test' http://127.0.0.1";
 const SSH: &str = "ssh -oStrictHostKeyChecking=no -oKexAlgorithms=curve25519-sha256 127.0.0.1 true";
+/// The uptime, the free and the available KiB, the microseconds of stalls, and the number of late answers.
+const TIMELINE: &str = r#"while sleep 1; do echo $(grep -hoP "^[0-9.]+ |^Mem(Avail|Free)\D+\K\d+|total=\K.*" \
+    /proc/uptime /proc/meminfo /proc/pressure/memory; grep -c 124 /root/answers); done"#;
 /// It changes if the server restarts, and the table is emptied if any of its processes is killed.
 const DATABASE: &str = "select pg_postmaster_start_time(), count(*) from rows";
 
@@ -72,7 +75,11 @@ fn leaks_a_greedy_build_and_endless_forks_hurt_only_themselves() {
             r#"setsid -f sh -c "while sleep 2; do timeout 5 {command}; echo {name} \$?; done" >>/root/answers 2>/dev/null"#
         ));
     }
+    machine.run(&format!(
+        "setsid -f sh -c '{TIMELINE}' >>/root/timeline 2>&1"
+    ));
     let check = |what: &str| {
+        println!("{}", machine.run("cat /root/timeline; : >/root/timeline; journalctl -o short-monotonic -g 'ut of (memory|process)' || true"));
         assert_eq!(machine.run(&query(DATABASE)), database, "after {what}");
         let answers = machine.run("sleep 7; sort -u /root/answers; : >/root/answers");
         assert_eq!(answers.trim(), "site 0\nssh 0", "during {what}");
