@@ -6,6 +6,7 @@
 mod decide;
 mod measure;
 mod pids;
+mod resident;
 #[cfg(test)]
 mod tests;
 
@@ -77,9 +78,10 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Guards the containers below the parent of `cgroups`.
+    /// Guards the containers below the parent of `cgroups`, and locks this program's code in memory.
     #[must_use]
     pub fn new(cgroups: Cgroups, settings: GuardSettings) -> Self {
+        resident::lock_code();
         let guard = Self {
             machine_kills: measure::machine_kills(),
             container_kills: measure::container_kills(&cgroups),
@@ -223,13 +225,14 @@ impl Guard {
     }
 
     fn evict(&mut self, victim: &Consumer) {
+        // First, because the log may have to wait for memory.
+        kill(&self.cgroups.existing(&victim.name), Mark::Evicted);
         tracing::warn!(
             container.id = victim.name,
             used = victim.used,
             reserved = victim.reservation,
             "the node is out of memory; killing the container that is furthest above its reservation"
         );
-        kill(&self.cgroups.existing(&victim.name), Mark::Evicted);
 
         self.shortage = Shortage::default();
         self.note_kill(victim.name.clone());

@@ -1,6 +1,6 @@
 //! Decides how much memory containers get, when a node lacks it, and which container has to go. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::GuardSettings;
@@ -23,6 +23,8 @@ pub(super) struct Sample {
     pub used: u64,
     /// What containers can still take, without swap.
     pub available: u64,
+    /// The machine runs out before the containers reach their limit.
+    pub is_machine_scarcer: bool,
     pub free_swap: u64,
     /// The total time for which all programs have waited for memory.
     pub stalled: Duration,
@@ -92,17 +94,39 @@ pub(super) struct Shortage {
     used_before: Option<u64>,
     since: Option<Duration>,
     stall_start: Option<Sample>,
+    /// The samples of the last second, and the one before them.
+    recent: VecDeque<Sample>,
 }
 
 impl Shortage {
     /// Returns by how much a container must exceed its reservation, if one is to be killed.
     pub fn must_evict(&mut self, sample: &Sample, threshold: u64) -> Option<u64> {
         let is_thrashing = self.is_thrashing(sample, threshold);
-        if self.is_growing(sample, threshold) {
+        let is_imminent = self.is_imminent(sample, threshold);
+        if self.is_growing(sample, threshold) || is_imminent {
             return Some(0);
         }
         // The cause may be a program of the machine, which killing small containers does not help.
         is_thrashing.then_some(threshold)
+    }
+
+    /// Whether the machine would stall before the lack counts as lasting.
+    fn is_imminent(&mut self, sample: &Sample, threshold: u64) -> bool {
+        self.recent.push_back(*sample);
+        while self
+            .recent
+            .get(1)
+            .is_some_and(|next| next.at + LASTING <= sample.at)
+        {
+            self.recent.pop_front();
+        }
+        let growth = self
+            .recent
+            .front()
+            .map_or(0, |first| sample.used.saturating_sub(first.used));
+        sample.is_machine_scarcer
+            && sample.available + sample.free_swap < threshold
+            && growth >= threshold / 2
     }
 
     fn is_growing(&mut self, sample: &Sample, threshold: u64) -> bool {

@@ -43,12 +43,14 @@ pub(super) fn sample(cgroups: &Cgroups, at: Duration) -> Option<Sample> {
     let parent = cgroups.all_containers();
     let limit = parent.memory_limit();
     let Use { resident, swapped } = Use::of(&parent)?;
+    let below_limit = limit.unwrap_or(u64::MAX).saturating_sub(resident);
     Some(Sample {
         at,
         capacity,
         limit,
         used: resident + swapped,
-        available: available.min(limit.unwrap_or(u64::MAX).saturating_sub(resident)),
+        available: available.min(below_limit),
+        is_machine_scarcer: available < below_limit,
         free_swap: bytes("SwapFree").unwrap_or(0),
         stalled: Duration::from_micros(number(&proc("pressure/memory"), "full").unwrap_or(0)),
     })

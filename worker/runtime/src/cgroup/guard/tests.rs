@@ -69,6 +69,24 @@ fn only_a_lasting_lack_of_memory_that_does_harm_evicts() {
 }
 
 #[test]
+fn fast_growth_evicts_at_once_if_the_machine_itself_runs_out() {
+    for (step, is_machine_scarcer, expected) in
+        [(10, true, Some(5)), (10, false, None), (1, true, None)]
+    {
+        let mut shortage = Shortage::default();
+        let evicted = (0..10).find(|tenth| {
+            let sample = Sample {
+                at: Duration::from_millis(tenth * 100),
+                is_machine_scarcer,
+                ..sample(846 + step * tenth - step * 5)
+            };
+            shortage.must_evict(&sample, 51 * MIB).is_some()
+        });
+        assert_eq!(evicted, expected);
+    }
+}
+
+#[test]
 fn the_victim_is_furthest_above_its_reservation() {
     for (db, app, expected) in [
         (
