@@ -112,7 +112,7 @@ const API_BOUNDARY: [&str; 34] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 15] = [
+const KERNEL: [&str; 16] = [
     "daemon/src/allocator.rs",
     "worker/runtime/src/cgroup/guard/resident.rs",
     "daemon/engine-api/src/kernel.rs",
