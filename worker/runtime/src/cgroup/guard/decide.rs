@@ -94,7 +94,7 @@ pub(super) struct Shortage {
     used_before: Option<u64>,
     since: Option<Duration>,
     stall_start: Option<Sample>,
-    /// The samples of the last second, and the one before them.
+    /// The samples of the last [`STALL_WINDOW`], and the one before them.
     recent: VecDeque<Sample>,
 }
 
@@ -110,23 +110,32 @@ impl Shortage {
         is_thrashing.then_some(threshold)
     }
 
-    /// Whether the machine would stall before the lack counts as lasting.
+    /// Whether growth stalls the machine, or would do so before the lack counts as lasting.
     fn is_imminent(&mut self, sample: &Sample, threshold: u64) -> bool {
         self.recent.push_back(*sample);
         while self
             .recent
             .get(1)
-            .is_some_and(|next| next.at + LASTING <= sample.at)
+            .is_some_and(|next| next.at + STALL_WINDOW <= sample.at)
         {
             self.recent.pop_front();
         }
-        let growth = self
+        let oldest = self.recent.front().unwrap_or(sample);
+        let second_ago = self
             .recent
-            .front()
-            .map_or(0, |first| sample.used.saturating_sub(first.used));
-        sample.is_machine_scarcer
-            && sample.available + sample.free_swap < threshold
-            && growth >= threshold / 2
+            .iter()
+            .rfind(|earlier| earlier.at + LASTING <= sample.at)
+            .unwrap_or(oldest);
+
+        let has_grown_since =
+            |earlier: &Sample| sample.used.saturating_sub(earlier.used) >= threshold / 2;
+        let left = sample.available + sample.free_swap;
+        let is_fast = left < threshold && has_grown_since(second_ago);
+        // The code of running programs counts as available, so stalls begin above the threshold, and slow the leak down.
+        let stalls = left / 2 < threshold
+            && has_grown_since(oldest)
+            && sample.stalled >= second_ago.stalled + LASTING / 2;
+        sample.is_machine_scarcer && (is_fast || stalls)
     }
 
     fn is_growing(&mut self, sample: &Sample, threshold: u64) -> bool {

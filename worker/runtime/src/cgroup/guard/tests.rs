@@ -87,6 +87,24 @@ fn fast_growth_evicts_at_once_if_the_machine_itself_runs_out() {
 }
 
 #[test]
+fn stalls_above_the_threshold_evict_only_after_growth() {
+    for (first, stall_ms, expected) in [(760, 900, true), (760, 100, false), (820, 900, false)] {
+        let mut shortage = Shortage::default();
+        let evicts =
+            [(0, first, 0), (1, 820, 0), (2, 822, stall_ms)].map(|(second, used, stall_ms)| {
+                let sample = Sample {
+                    at: Duration::from_secs(second),
+                    stalled: Duration::from_millis(stall_ms),
+                    is_machine_scarcer: true,
+                    ..sample(used)
+                };
+                shortage.must_evict(&sample, 51 * MIB).is_some()
+            });
+        assert_eq!(evicts, [false, false, expected]);
+    }
+}
+
+#[test]
 fn the_victim_is_furthest_above_its_reservation() {
     for (db, app, expected) in [
         (
