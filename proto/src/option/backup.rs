@@ -93,7 +93,7 @@ pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
             .map(drop)
             .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
     },
-    help: "How much of a dump may be missing after its load, such as expired keys [default: 5, in a drill 0]",
+    help: "How much of a dump may be missing after its load, such as expired keys [default: 0]",
     ..DUMP
 };
 
@@ -187,11 +187,10 @@ impl<'a> BackupOptions<'a> {
         LOAD.value(&self.0.labels)
     }
 
-    /// The percentage of a dump that may be missing after its load. A drill is strict, because its failure keeps no service down.
-    pub fn load_tolerance(self, is_drill: bool) -> u32 {
+    /// The percentage of a dump that may be missing after its load.
+    pub fn load_tolerance(self) -> u32 {
         let text = LOAD_TOLERANCE.value(&self.0.labels);
-        text.and_then(parse_percent)
-            .unwrap_or(if is_drill { 0 } else { 5 })
+        text.and_then(parse_percent).unwrap_or(0)
     }
 
     /// The cron expression for restore drills.

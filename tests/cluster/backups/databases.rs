@@ -302,13 +302,15 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.back_up("db");
     update("--backup-load=busybox grep answer >/rows/kept; redis-cli -e </rows/kept");
     site.fails("backup restore db", "50% of the data is missing");
-    // A small loss fails a drill, and a restore reports it.
+    // A small loss fails too, until it is tolerated.
     site.exec(ON, "db", "redis-cli set answers $(seq -s, 400)");
     site.back_up("db");
     let drill = "drill restore db -- redis-cli ping";
     site.fails(drill, "--backup-load-tolerance 1");
-    assert!(site.ok("backup restore db").contains("except for 14 bytes"));
+    site.fails("backup restore db", "--backup-load-tolerance 1");
+    assert_eq!(site.exec(ON, "db", "redis-cli get visits"), "17");
     update("--backup-load-tolerance=1");
+    assert!(site.ok("backup restore db").contains("except for 14 bytes"));
     assert!(site.ok(drill).contains("except for 14 bytes"));
 
     // Without -e, the client goes on after an error.

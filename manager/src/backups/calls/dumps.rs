@@ -80,11 +80,7 @@ impl BackupCalls {
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
         let commands = state.service_named(&restore.service).and_then(|service| {
             let options = BackupOptions::of(&service.spec);
-            Some((
-                options.load()?,
-                options.dump()?,
-                options.load_tolerance(restore.is_drill),
-            ))
+            Some((options.load()?, options.dump()?, options.load_tolerance()))
         });
         let (command, dump_command, tolerance) =
             commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
