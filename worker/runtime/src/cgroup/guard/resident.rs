@@ -26,7 +26,8 @@ pub(super) fn lock_code() {
         } != 0
         {
             let error = std::io::Error::last_os_error();
-            tracing::debug!(%error, "cannot lock the daemon's code in memory");
+            tracing::warn!(%error, "cannot lock the daemon's code in memory; evictions may be late");
+            return;
         }
     }
 }
