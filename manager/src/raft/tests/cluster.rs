@@ -284,6 +284,8 @@ async fn members_leave_only_if_quorum_remains() {
     };
     assert_eq!(next.id, left.id);
     let next = world.manager(others[1]).consensus.clone();
+    // The former leader can learn of its successor before that has published its own state.
+    assert_eq!(world.leader().await, others[1]);
     next.remove(consensus.id()).await.unwrap();
     world.kill(leader).await;
     next.propose(&("alone".to_owned(), 1)).await.unwrap();
