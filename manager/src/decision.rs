@@ -155,6 +155,7 @@ pub enum Source {
 pub(crate) struct Decisions {
     /// The changes of tasks, and of what they need.
     pub(crate) plan: Plan,
+    pub(crate) plan_operations: Vec<Operation>,
     pub(crate) proposals: Vec<Proposal>,
     /// The calls that should be running. The runner cancels all others and forgets their results.
     pub(crate) calls: BTreeMap<CallId, Call>,

@@ -135,8 +135,11 @@ impl RaftStore {
         request: RequestId,
         response: Answer,
         changes: Vec<Change>,
-        operations: Vec<Operation>,
+        mut operations: Vec<Operation>,
     ) -> Result<Outcome, ProposeError> {
+        for change in &changes {
+            operations.extend(self.peek(|state| crate::plan::condition_after(state, change)));
+        }
         let entry = Entry {
             request: Some(request),
             answer: response,

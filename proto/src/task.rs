@@ -18,6 +18,18 @@ pub const OUT_OF_MEMORY: &str = "killed: it reached its memory limit";
 /// How a node says in the message of a running task that a user has paused its container. The text never changes either.
 pub const PAUSED: &str = "its container is paused";
 
+/// The facts about a task that [`TaskStatus`] has no field for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct TaskCondition {
+    /// A user has paused its container.
+    pub is_paused: bool,
+    /// A process was killed at the memory limit, and the container went on.
+    pub lost_process: bool,
+    /// Its program was killed at the memory limit.
+    pub ended_at_memory_limit: bool,
+}
+
 /// A task as stored in the cluster state.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Task {

@@ -132,8 +132,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
                 tools.writers.send_modify(|writers| writers.recover(task));
             }
             let known = found.remove(&container.task).unwrap_or_default();
-            let mut note = tools.exec.note(container.task);
-            task::note_pause(&mut note, tools.exec.is_paused(container.task).await);
+            let note = tools.exec.note(container.task);
             // It has neither completed nor failed, so it is reported as shut down. A recorded end came before the reboot.
             let is_interrupted = !matches!(known.stage, Stage::Ended(_))
                 && tools.exec.was_interrupted(container.task);
@@ -367,6 +366,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
             id,
             tools: Arc::clone(&self.tools),
             wanted: receiver,
+            condition: skep_proto::task::TaskCondition::default(),
             local,
         };
         let (tools, shared) = (Arc::clone(&self.tools), Arc::clone(&self.state));
@@ -497,6 +497,7 @@ async fn forget<E, K>(
         id,
         tools: Arc::clone(tools),
         wanted: receiver,
+        condition: skep_proto::task::TaskCondition::default(),
         local,
     })
 }

@@ -12,6 +12,7 @@ use super::describe::{Described, keep_network_health, keep_part, keep_vanished, 
 use super::pacer::Pacer;
 use super::session::ToWorker;
 use crate::leader::Session;
+use crate::leader::reports::TaskConditions;
 
 /// Delay before a session ends after a failed commit: the worker reconnects and reports again immediately, and a full
 /// disk stays full for a while.
@@ -23,6 +24,7 @@ pub(super) enum Durable {
     Report {
         number: u64,
         tasks: Vec<(TaskId, TaskStatus)>,
+        conditions: Option<TaskConditions>,
         volumes: Option<Vec<String>>,
         network: Option<NetworkHealth>,
     },
@@ -43,13 +45,14 @@ pub(super) async fn commit_reports(
 ) {
     let mut is_first_list = dispatch.live.start_of(session.node).first_volume_list;
     while let Some(durable) = reports.recv().await {
-        let (number, tasks, volumes, network) = match durable {
+        let (number, tasks, conditions, volumes, network) = match durable {
             Durable::Report {
                 number,
                 tasks,
+                conditions,
                 volumes,
                 network,
-            } => (number, tasks, volumes, network),
+            } => (number, tasks, conditions, volumes, network),
             Durable::Described(part) => {
                 if !keep_part(&dispatch, session.node, part).await {
                     break;
@@ -78,8 +81,12 @@ pub(super) async fn commit_reports(
         if !tasks.is_empty() {
             pacer.record(Instant::now());
         }
-        let committed =
-            kept && (tasks.is_empty() || dispatch.reports.commit(session.node, tasks).await);
+        let committed = kept
+            && (tasks.is_empty()
+                || dispatch
+                    .reports
+                    .commit_with(session.node, tasks, conditions)
+                    .await);
         // The worker collects further changes until it has the acknowledgement.
         if let Some(delay) = pacer.delay(Instant::now()) {
             tokio::time::sleep(delay).await;

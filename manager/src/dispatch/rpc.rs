@@ -26,6 +26,7 @@ use super::{Dispatch, describe};
 use crate::images::placement::{Placement, cluster_only};
 use crate::leader::StartReport;
 use crate::leader::live::ClaimVerdict;
+use crate::leader::reports::TaskConditions;
 use crate::leader::{LeaderState, Session};
 use crate::plan::costs;
 use crate::plan::fence;
@@ -461,6 +462,23 @@ fn probed_ids<T: wire::WireId>(ids: &[Vec<u8>], field: &'static str) -> Result<V
         .collect()
 }
 
+fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions, WireError> {
+    let mut conditions = TaskConditions::new();
+    for task in probed_ids(&message.paused, "conditions.paused")? {
+        conditions.entry(task).or_default().is_paused = true;
+    }
+    for task in probed_ids(&message.lost_process, "conditions.lost_process")? {
+        conditions.entry(task).or_default().lost_process = true;
+    }
+    for task in probed_ids(
+        &message.ended_at_memory_limit,
+        "conditions.ended_at_memory_limit",
+    )? {
+        conditions.entry(task).or_default().ended_at_memory_limit = true;
+    }
+    Ok(conditions)
+}
+
 /// Decodes a message. Returns `None` for a kind that only a newer worker knows.
 fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
     use successor::worker_message::Message;
@@ -504,7 +522,8 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
         )),
         Some(Message::Report(it)) => {
             let report: Report = wire::message(it.report, "report")?;
-            Some(FromWorker::Report(it.number, report))
+            let conditions = it.conditions.as_ref().map(task_conditions).transpose()?;
+            Some(FromWorker::Report(it.number, report, conditions))
         }
         _ => None,
     })

@@ -24,6 +24,7 @@ use super::describe::Described;
 use super::pacer::Pacer;
 use super::views::Views;
 use super::{Dispatch, assign, drills};
+use crate::leader::reports::TaskConditions;
 use crate::leader::{RESTART_GRACE, Session};
 use crate::plan::probes::ProbeReport;
 use crate::state::State;
@@ -45,7 +46,7 @@ pub enum FromWorker {
     SilentTasks(Vec<TaskId>),
     Probes(ProbeReport),
     /// A report, with its number.
-    Report(u64, Report),
+    Report(u64, Report, Option<TaskConditions>),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
     Acknowledged(u64, Option<String>),
     /// A drill's fault is scheduled, or has been undone.
@@ -182,8 +183,8 @@ async fn session_loop(
                             drop(report_sender.send(Durable::Ready).await);
                         }
                     }
-                    FromWorker::Report(number, report) => {
-                        let durable = note_report(&dispatch, &session, number, report);
+                    FromWorker::Report(number, report, conditions) => {
+                        let durable = note_report(&dispatch, &session, number, report, conditions);
                         if report_sender.send(durable).await.is_err() {
                             break "cannot commit the worker's reports";
                         }
@@ -200,7 +201,13 @@ async fn session_loop(
 }
 
 /// Records the parts of a report that only the leader's memory holds, and returns those to commit.
-fn note_report(dispatch: &Dispatch, session: &Session, number: u64, report: Report) -> Durable {
+fn note_report(
+    dispatch: &Dispatch,
+    session: &Session,
+    number: u64,
+    report: Report,
+    conditions: Option<TaskConditions>,
+) -> Durable {
     dispatch.live.acknowledged(session, &report.networks);
     if let Some(images) = report.images {
         dispatch.live.images(session, images.into_iter().collect());
@@ -209,6 +216,7 @@ fn note_report(dispatch: &Dispatch, session: &Session, number: u64, report: Repo
         dispatch.live.taken_ports(session, ports);
     }
     Durable::Report {
+        conditions,
         number,
         tasks: report.tasks,
         volumes: report.volumes,

@@ -13,7 +13,7 @@ use crate::decision::{
     entry_with_operations,
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
-use crate::state::{ApplyError, Outcome, State};
+use crate::state::{ApplyError, Operation, Outcome, State};
 use crate::{backups, cron, images, maintenance, notify, routes, scaling, stacks, volumes};
 
 /// Steps that have to visit all services do so at most this often.
@@ -112,7 +112,8 @@ fn plan_tasks(
         misplaced: Some(&memory.misplaced),
         ..observed.plan_inputs(&view)
     };
-    let plan = plan::pass(memory.scope, state, inputs, &mut memory.ids);
+    let (plan, operations) =
+        plan::pass_with_operations(memory.scope, state, inputs, &mut memory.ids);
 
     // A scale-down may take many passes, and not each of them examines its service.
     let earlier = observed.calls.image_volumes().map(|(service, _)| service);
@@ -133,7 +134,7 @@ fn plan_tasks(
     if let Some(at) = plan.wake_at {
         decisions.wake(at);
     }
-    decisions.plan = plan;
+    (decisions.plan, decisions.plan_operations) = (plan, operations);
 }
 
 /// What the runner has to do after a pass. It commits the plan and the proposals, and reports their outcomes before the
@@ -142,6 +143,8 @@ fn plan_tasks(
 pub struct Actions {
     /// The changes of tasks.
     pub plan: Plan,
+    /// The rest of the plan's entry.
+    pub plan_operations: Vec<Operation>,
     /// Whether the plan needs an entry.
     pub commits_plan: bool,
     /// The other entries. They are independent of the plan and of each other.
@@ -242,6 +245,7 @@ impl Decider {
 
         Actions {
             plan,
+            plan_operations: decisions.plan_operations,
             commits_plan,
             proposals,
             cancel,

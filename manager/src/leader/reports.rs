@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::task::TaskStatus;
+use skep_proto::task::{TaskCondition, TaskStatus};
 use tokio::sync::{mpsc, oneshot};
 
 #[doc(hidden)]
 pub use crate::compat::in_dispatch_reports::*;
 use crate::raft_store::RaftStore;
-use crate::state::{Change, Entry, State};
+use crate::state::{Change, Entry, LogEntry, State};
 
 /// Capacity of the report queue; a session blocks while it is full.
 const QUEUE_CAPACITY: usize = 1024;
@@ -18,10 +18,15 @@ const MAX_BATCH_BYTES: usize = 768 << 10;
 /// Size of a status change in bytes, excluding its message and error texts.
 const STATUS_OVERHEAD: usize = 100;
 
+/// Those of a report's tasks that have any.
+pub(crate) type TaskConditions = BTreeMap<TaskId, TaskCondition>;
+
 /// A report waiting to be committed.
 struct PendingReport {
     node: NodeId,
     tasks: Vec<(TaskId, TaskStatus)>,
+    /// `None` from a node below level 9.
+    conditions: Option<TaskConditions>,
     committed: oneshot::Sender<()>,
 }
 
@@ -46,12 +51,22 @@ impl Reports {
     /// Submits a report of `node` and waits until it is committed. Returns `false` if the commit is not confirmed; the
     /// worker then reports again.
     pub async fn commit(&self, node: NodeId, tasks: Vec<(TaskId, TaskStatus)>) -> bool {
+        self.commit_with(node, tasks, None).await
+    }
+
+    pub(crate) async fn commit_with(
+        &self,
+        node: NodeId,
+        tasks: Vec<(TaskId, TaskStatus)>,
+        conditions: Option<TaskConditions>,
+    ) -> bool {
         let (committed, done) = oneshot::channel();
         // Truncate the texts: a status too large for any entry would block the reports of all other workers.
         let tasks = tasks.into_iter();
         let waiting = PendingReport {
             node,
             tasks: tasks.map(|(task, it)| (task, it.shortened())).collect(),
+            conditions,
             committed,
         };
         self.sender.send(waiting).await.is_ok() && done.await.is_ok()
@@ -66,8 +81,9 @@ impl ReportBatcher {
         while self.receiver.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
             let mut left = std::mem::take(&mut batch);
             while !left.is_empty() {
-                let (entry, waiters) = gather(&store.stale(), &mut left);
-                let committed = entry.changes.is_empty() || store.propose(entry).await.is_ok();
+                let (LogEntry { entry, operations }, waiters) = gather(&store.stale(), &mut left);
+                let committed =
+                    entry.changes.is_empty() || store.propose_with(entry, operations).await.is_ok();
                 if !committed {
                     // Dropping the senders signals the failure to the sessions.
                     break;
@@ -84,8 +100,9 @@ impl ReportBatcher {
 
 /// Takes reports from `left` until the entry is full; the rest of the last one goes into the next entry. Skips a status
 /// that is not new, or whose task belongs to another node.
-fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::Sender<()>>) {
+fn gather(state: &State, left: &mut Vec<PendingReport>) -> (LogEntry, Vec<oneshot::Sender<()>>) {
     let mut last: BTreeMap<TaskId, TaskStatus> = BTreeMap::new();
+    let mut operations = BTreeMap::new();
     let (mut whole, mut capacity) = (0, MAX_BATCH_BYTES);
     for report in left.iter_mut() {
         while let Some((task, status)) = report.tasks.pop_if(|(_, it)| size(it) <= capacity) {
@@ -99,6 +116,11 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::
                 .is_none_or(|other| other.state <= status.state);
             if changed && newer {
                 capacity = capacity.saturating_sub(size(&status));
+                let operation = report.conditions.as_ref().and_then(|conditions| {
+                    let condition = conditions.get(&task).copied().unwrap_or_default();
+                    state.store_task_condition(task, &status, condition)
+                });
+                operations.insert(task, operation);
                 last.insert(task, status);
             }
         }
@@ -112,13 +134,12 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::
         .into_iter()
         .map(|(task, status)| Change::Observed { task, status })
         .collect();
-    (
-        Entry {
-            changes,
-            ..Entry::default()
-        },
-        waiters,
-    )
+    let entry = Entry {
+        changes,
+        ..Entry::default()
+    };
+    let operations = operations.into_values().flatten().collect();
+    (LogEntry::new(entry, operations), waiters)
 }
 
 fn size(status: &TaskStatus) -> usize {

@@ -16,6 +16,9 @@ use super::{MAX_CHANGES_SIZE, Plan};
 use crate::record::change_size;
 use crate::state::{Change, State};
 
+/// The most bytes that the condition of an update adds to an entry.
+const CONDITION_SIZE: usize = 48;
+
 /// Returns the draft's differences from the base, limited to what fits in one entry.
 pub(super) fn finish(draft: Draft<'_>) -> Plan {
     let mut plan = Plan {
@@ -23,7 +26,7 @@ pub(super) fn finish(draft: Draft<'_>) -> Plan {
         late: draft.late.clone(),
         ..Plan::default()
     };
-    let mut size = 0usize;
+    let mut size = draft.update_conditions.len().saturating_mul(CONDITION_SIZE);
     let mut incomplete = draft.incomplete;
     let mut touched = draft.touched.clone();
     touched.sort_by_key(|key| apply_order(&draft.state, *key));

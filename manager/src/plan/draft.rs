@@ -12,7 +12,7 @@ use super::routes::trial::Trial;
 use super::stop::{Conditions, Guard};
 use super::{Ids, Inputs, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
-use crate::state::{ApplyError, Change, Mark, State};
+use crate::state::{ApplyError, Change, Mark, State, UpdateCondition};
 
 /// A copy of the state that is edited through `apply`, with a record of the modified objects.
 pub(super) struct Draft<'a> {
@@ -40,6 +40,7 @@ pub(super) struct Draft<'a> {
     pub(super) claims: BTreeMap<NodeId, Vec<TaskId>>,
     /// The services whose scale-down waits to learn whether their image has volumes.
     pub(super) uninspected: BTreeSet<ServiceId>,
+    pub(super) update_conditions: BTreeMap<ServiceId, UpdateCondition>,
     known: BTreeSet<Key>,
     scope: Scope,
 }
@@ -86,6 +87,7 @@ impl<'a> Draft<'a> {
             pulls: inputs.conditions.pulls,
             claims: BTreeMap::new(),
             uninspected: BTreeSet::new(),
+            update_conditions: BTreeMap::new(),
             known: BTreeSet::new(),
             scope,
         }

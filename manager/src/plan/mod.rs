@@ -62,7 +62,7 @@ use std::collections::BTreeSet;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use crate::state::{Change, Entry, Mark, State};
+use crate::state::{Change, Entry, Mark, Operation, State};
 use draft::Draft;
 use routes::ProxyReports;
 use stop::Conditions;
@@ -81,12 +81,12 @@ pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
 pub(crate) use summary::task_counts;
 pub use summary::{ServiceSummary, service_summary};
-pub(crate) use update::resumed_in;
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,
     paused, promoted, resumed, revised, revoked, rolled_back, run_again, stop_failed_tasks, stuck,
     waits_again, waits_for, with_canary,
 };
+pub(crate) use update::{condition_after, resumed_in};
 
 /// Maximum size of an entry in bytes. A pass is truncated there and another follows.
 pub const MAX_ENTRY_BYTES: usize = skep_proto::limits::CHANGE.max;
@@ -161,6 +161,16 @@ impl<'a> Inputs<'a> {
 
 /// Plans the changes of tasks. [`Scope::Marked`] gives the same result as [`Scope::Full`].
 pub(crate) fn pass(scope: Scope, state: &State, inputs: Inputs<'_>, ids: &mut Ids) -> Plan {
+    pass_with_operations(scope, state, inputs, ids).0
+}
+
+/// Also returns the operations that belong into the plan's entry.
+pub(crate) fn pass_with_operations(
+    scope: Scope,
+    state: &State,
+    inputs: Inputs<'_>,
+    ids: &mut Ids,
+) -> (Plan, Vec<Operation>) {
     let settings_changed = state
         .marks()
         .any(|(mark, at)| mark == Mark::Cluster && at > inputs.liveness.looked);
@@ -207,5 +217,11 @@ pub(crate) fn pass(scope: Scope, state: &State, inputs: Inputs<'_>, ids: &mut Id
 
     // Schedule another pass if this one reached its limit, in whichever step.
     draft.full();
-    difference::finish(draft)
+    let conditions = draft.update_conditions.iter();
+    let operations = conditions
+        .filter_map(|(id, condition)| {
+            state.store_update_condition(draft.state.service(*id)?, *condition)
+        })
+        .collect();
+    (difference::finish(draft), operations)
 }

@@ -8,6 +8,7 @@
 mod adopt;
 mod batch;
 mod canary;
+mod condition;
 mod conflicts;
 mod failure;
 mod fallback;
@@ -37,6 +38,7 @@ use crate::state::{Change, State};
 
 pub(super) use adopt::adopt;
 pub use canary::{CanaryError, aborted, promoted, with_canary};
+pub(crate) use condition::condition_after;
 pub(super) use failure::{has_unnoticed_failure, too_many};
 pub(super) use fallback::withdraw_unprepared;
 pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
@@ -140,7 +142,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let unproven = first_batch::remaining_slots(draft, service, &slots, &update);
     let replacing = update.replacing.clone();
     let batch = batch::choose(draft, service, &slots, &mut update, (capacity, unproven));
-    let batch = batch.and_then(|it| batch::watch_pulls(draft, &it, &mut update).map(|()| it));
+    let batch =
+        batch.and_then(|it| batch::watch_pulls(draft, service, &it, &mut update).map(|()| it));
     let (chosen, waits) = match batch {
         Ok(batch) => (
             batch.chosen,

@@ -1,14 +1,16 @@
-//! The stored form of the evidence against a node.
+//! The stored form of the conditions of nodes, tasks and updates.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::message;
+use skep_proto::task::TaskCondition;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire::{self, WireError, WireId};
 
 use super::stored;
-use crate::state::NodeCondition;
+use crate::state::{NodeCondition, UpdateCondition};
 
 pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCondition {
     let task_since = |(task, since): (&TaskId, &ClusterTime)| stored::TaskSince {
@@ -66,4 +68,49 @@ fn read_tasks(records: &[stored::TaskSince]) -> Result<BTreeMap<TaskId, ClusterT
         );
     }
     Ok(tasks)
+}
+
+pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::TaskCondition {
+    stored::TaskCondition {
+        task: task.to_bytes(),
+        paused: condition.is_paused,
+        lost_process: condition.lost_process,
+        ended_at_memory_limit: condition.ended_at_memory_limit,
+    }
+}
+
+pub(super) fn read_task(
+    record: &stored::TaskCondition,
+) -> Result<(TaskId, TaskCondition), WireError> {
+    let condition = message!(TaskCondition {
+        is_paused: record.paused,
+        lost_process: record.lost_process,
+        ended_at_memory_limit: record.ended_at_memory_limit
+    });
+    Ok((wire::id(&record.task, "condition.task")?, condition))
+}
+
+pub(super) fn write_update(
+    service: ServiceId,
+    condition: UpdateCondition,
+) -> stored::UpdateCondition {
+    stored::UpdateCondition {
+        service: service.to_bytes(),
+        revision: condition.revision,
+        needs_request: condition.needs_request,
+        closed_port: condition.has_closed_port,
+        waits_for_image: condition.waits_for_image,
+    }
+}
+
+pub(super) fn read_update(
+    record: &stored::UpdateCondition,
+) -> Result<(ServiceId, UpdateCondition), WireError> {
+    let condition = UpdateCondition {
+        revision: record.revision,
+        needs_request: record.needs_request,
+        has_closed_port: record.closed_port,
+        waits_for_image: record.waits_for_image,
+    };
+    Ok((wire::id(&record.service, "condition.service")?, condition))
 }

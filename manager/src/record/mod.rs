@@ -178,6 +178,14 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             node_condition: Some(conditions::write(*node, condition)),
             ..stored::Operation::default()
         },
+        Operation::SetTaskCondition(id, condition) => stored::Operation {
+            task_condition: Some(conditions::write_task(*id, *condition)),
+            ..stored::Operation::default()
+        },
+        Operation::SetUpdateCondition(id, condition) => stored::Operation {
+            update_condition: Some(conditions::write_update(*id, *condition)),
+            ..stored::Operation::default()
+        },
         Operation::SetServing(node, since) => stored::Operation {
             serving_node: Some(write_serving(*node, *since)),
             ..stored::Operation::default()
@@ -240,6 +248,16 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             operations.push(Operation::SetCondition(node, condition));
             continue;
         }
+        if let Some(record) = stored.task_condition {
+            let (id, condition) = conditions::read_task(&record)?;
+            operations.push(Operation::SetTaskCondition(id, condition));
+            continue;
+        }
+        if let Some(record) = stored.update_condition {
+            let (id, condition) = conditions::read_update(&record)?;
+            operations.push(Operation::SetUpdateCondition(id, condition));
+            continue;
+        }
         if let Some(record) = stored.serving_node {
             let since = record.since_ms.map(ClusterTime::from_millis);
             operations.push(Operation::SetServing(
@@ -269,6 +287,12 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Backup(record) => Content::Backup(backups::write(record)),
         SnapshotObject::NodeCondition(node, condition) => {
             Content::NodeCondition(conditions::write(*node, condition))
+        }
+        SnapshotObject::TaskCondition(id, condition) => {
+            Content::TaskCondition(conditions::write_task(*id, *condition))
+        }
+        SnapshotObject::UpdateCondition(id, condition) => {
+            Content::UpdateCondition(conditions::write_update(*id, *condition))
         }
         SnapshotObject::ServingNode(node, since) => {
             Content::ServingNode(write_serving(*node, Some(*since)))
@@ -303,6 +327,14 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::NodeCondition(record)) => {
             let (node, condition) = conditions::read(&record)?;
             SnapshotObject::NodeCondition(node, condition)
+        }
+        Some(Content::TaskCondition(record)) => {
+            let (id, condition) = conditions::read_task(&record)?;
+            SnapshotObject::TaskCondition(id, condition)
+        }
+        Some(Content::UpdateCondition(record)) => {
+            let (id, condition) = conditions::read_update(&record)?;
+            SnapshotObject::UpdateCondition(id, condition)
         }
         Some(Content::ServingNode(record)) => {
             let since = ClusterTime::from_millis(record.since_ms());

@@ -13,6 +13,7 @@ mod apply;
 pub(crate) mod backups;
 mod change;
 mod changed;
+mod conditions;
 mod containers;
 mod counts;
 mod drills;
@@ -58,7 +59,7 @@ use skep_proto::node::Node;
 use skep_proto::resources::Resources;
 use skep_proto::service::Service;
 use skep_proto::spec::{Protocol, PublishMode};
-use skep_proto::task::Slot;
+use skep_proto::task::{Slot, TaskCondition};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
@@ -67,6 +68,7 @@ pub use crate::compat::in_state::*;
 pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
+pub use conditions::UpdateCondition;
 pub use drills::DRILLS_KEPT;
 pub use encryption::EncryptionSetting;
 pub use endpoint::local_endpoint;
@@ -134,6 +136,8 @@ pub struct State {
     serving: OrdMap<NodeId, ClusterTime>,
     /// Only the nodes against which there is evidence.
     conditions: OrdMap<NodeId, Arc<NodeCondition>>,
+    task_conditions: OrdMap<TaskId, TaskCondition>,
+    update_conditions: OrdMap<ServiceId, UpdateCondition>,
     encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
@@ -172,6 +176,10 @@ pub enum Operation {
     PutTurn(Arc<Turn>),
     /// A change to the releases of a stack, or the rights of a new stack token.
     Stack(StackChange),
+    /// The condition of a task that the same entry changes.
+    SetTaskCondition(TaskId, TaskCondition),
+    /// The condition of an update that the same entry changes.
+    SetUpdateCondition(ServiceId, UpdateCondition),
 }
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
@@ -213,6 +221,14 @@ impl State {
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
+            Operation::SetTaskCondition(id, condition) => {
+                self.set_task_condition(*id, *condition);
+                Ok(())
+            }
+            Operation::SetUpdateCondition(id, condition) => {
+                self.set_update_condition(*id, *condition);
+                Ok(())
+            }
             Operation::PutTurn(turn) => self.put_turn(turn, entry),
             Operation::Stack(change) => self.change_stacks(&change.0),
             Operation::SetEncryption(setting) => self.set_encryption(*setting),
@@ -234,6 +250,8 @@ pub(crate) enum SnapshotObject {
     Route(RouteOperation),
     ServingNode(NodeId, ClusterTime),
     NodeCondition(NodeId, Arc<NodeCondition>),
+    TaskCondition(TaskId, TaskCondition),
+    UpdateCondition(ServiceId, UpdateCondition),
     Encryption(EncryptionSetting),
     Webhook(WebhookChange),
     Backup(BackupChange),
@@ -262,6 +280,7 @@ impl State {
                     SnapshotObject::NodeCondition(node, condition.clone())
                 }),
             )
+            .chain(self.condition_records())
             .chain(self.turns().cloned().map(SnapshotObject::Turn))
             .chain(self.stack_records().map(SnapshotObject::Stack))
             .chain(settings.map(SnapshotObject::VolumeSettings))
@@ -291,6 +310,12 @@ impl State {
                 SnapshotObject::Backup(record) => state.load_backup_record(record),
                 SnapshotObject::NodeCondition(node, condition) => {
                     state.conditions.insert(node, condition);
+                }
+                SnapshotObject::TaskCondition(id, condition) => {
+                    state.task_conditions.insert(id, condition);
+                }
+                SnapshotObject::UpdateCondition(id, condition) => {
+                    state.update_conditions.insert(id, condition);
                 }
                 SnapshotObject::ServingNode(node, since) => {
                     state.serving.insert(node, since);

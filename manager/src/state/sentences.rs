@@ -1,9 +1,12 @@
-//! Reads the facts that are stored as sentences in the released types of tasks and services. Pure.
+//! Reads the conditions that releases below level 9 have stored only as sentences. Pure.
 //!
 //! The wording is a stored format. No other module of the manager searches a message.
 
-use skep_proto::service::{Revision, Update, UpdateState};
-use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskStatus};
+use skep_proto::message;
+use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
+
+use super::UpdateCondition;
 
 /// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
 pub(crate) const NEEDS_REQUEST: &str =
@@ -15,27 +18,21 @@ pub(crate) const PORT_CLOSED: &str = "accepts no connection on port";
 /// Starts the message of an update while a pull is repeated.
 pub(crate) const WAITING_FOR_IMAGE: &str = "waiting for the image";
 
-pub(crate) fn needs_request(revision: &Revision) -> bool {
-    revision.why.ends_with(NEEDS_REQUEST)
+pub(super) fn update_condition(service: &Service, update: &Update) -> UpdateCondition {
+    let revision = service.kept(update.to);
+    UpdateCondition {
+        revision: update.to,
+        needs_request: revision.is_some_and(|revision| revision.why.ends_with(NEEDS_REQUEST)),
+        has_closed_port: update.state == UpdateState::Paused
+            && update.message.contains(PORT_CLOSED),
+        waits_for_image: update.message.starts_with(WAITING_FOR_IMAGE),
+    }
 }
 
-pub(crate) fn is_paused_for_port(update: &Update) -> bool {
-    update.state == UpdateState::Paused && update.message.contains(PORT_CLOSED)
-}
-
-pub(crate) fn waits_for_image(update: &Update) -> bool {
-    update.message.starts_with(WAITING_FOR_IMAGE)
-}
-
-/// Whether a process was killed at the memory limit of a container that still runs.
-pub(crate) fn lost_process_at_limit(status: &TaskStatus) -> bool {
-    status.message.contains(OUT_OF_MEMORY)
-}
-
-pub(crate) fn ended_at_memory_limit(status: &TaskStatus) -> bool {
-    status.error.starts_with(OUT_OF_MEMORY)
-}
-
-pub(crate) fn is_container_paused(status: &TaskStatus) -> bool {
-    status.message.contains(PAUSED)
+pub(super) fn task_condition(status: &TaskStatus) -> TaskCondition {
+    message!(TaskCondition {
+        is_paused: status.message.contains(PAUSED),
+        lost_process: status.message.contains(OUT_OF_MEMORY),
+        ended_at_memory_limit: status.error.starts_with(OUT_OF_MEMORY),
+    })
 }

@@ -202,7 +202,8 @@ impl World {
         }
         if actions.commits_plan || !plan.changes.is_empty() {
             let kind = Kind::Plan(plan.looked.is_some());
-            self.propose(number, leader, plan.into_entry(time, wall), kind);
+            let entry = LogEntry::new(plan.into_entry(time, wall), actions.plan_operations);
+            self.propose(number, leader, entry, kind);
         }
         for proposal in proposals {
             self.commit_proposal(number, leader, proposal);

@@ -13,7 +13,7 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
-use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskState};
+use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskCondition, TaskState};
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
@@ -61,16 +61,6 @@ pub(crate) type DesiredTask = Option<Arc<TaskAssignment>>;
 /// How soon the managers learn that a paused container runs again, whoever has thawed it.
 const THAW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Makes the note of a running task say whether its container is paused.
-pub(super) fn note_pause(note: &mut String, is_paused: bool) {
-    let others = note.trim_end_matches(PAUSED).trim_end_matches("; ");
-    *note = match (others, is_paused) {
-        (_, false) => others.to_owned(),
-        ("", true) => PAUSED.to_owned(),
-        (_, true) => format!("{others}; {PAUSED}"),
-    };
-}
-
 /// An assigned task with the related data from its node's view.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TaskAssignment {
@@ -103,11 +93,18 @@ pub(crate) struct Driver<E, K> {
     pub(crate) tools: Arc<DriverDeps<E, K>>,
     pub(crate) wanted: watch::Receiver<DesiredTask>,
     pub(crate) local: Local,
+    pub(crate) condition: TaskCondition,
 }
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     /// Runs until the task is removed and no longer assigned.
     pub(crate) async fn run(mut self) {
+        // The container may be from an earlier daemon.
+        self.condition.ended_at_memory_limit = self.tools.exec.ended_at_memory_limit(self.id);
+        if matches!(self.local.stage, Stage::Running { .. }) {
+            self.condition.is_paused = self.tools.exec.is_paused(self.id).await;
+            self.renew_note();
+        }
         loop {
             self.release_data_if_ended();
             let wanted = self.wanted.borrow_and_update().clone();
@@ -125,7 +122,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 continue;
             }
             match next.status {
-                Some(status) => self.tools.outbox.task(self.id, status),
+                Some(status) => self.tools.outbox.task_with(self.id, status, self.condition),
                 None => self.tools.outbox.forget(self.id),
             }
             if next.action == Action::Forget {
@@ -354,7 +351,22 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         self.keep().await;
     }
 
+    /// Describes the condition of a running task, for users and for managers below level 9.
+    fn renew_note(&mut self) {
+        let note = if self.condition.lost_process {
+            format!("a process was {OUT_OF_MEMORY}")
+        } else {
+            self.tools.exec.note(self.id)
+        };
+        self.local.note = match (note.as_str(), self.condition.is_paused) {
+            (_, false) => note,
+            ("", true) => PAUSED.to_owned(),
+            (_, true) => format!("{note}; {PAUSED}"),
+        };
+    }
+
     async fn exited(&mut self, exit: Exit) {
+        self.condition.ended_at_memory_limit = self.tools.exec.ended_at_memory_limit(self.id);
         self.local.since = exit.at;
         let cause = exit.code.map_or(Cause::Lost, Cause::Exited);
         self.end_at(cause, exit.error, exit.at).await;
@@ -377,8 +389,8 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 None => std::future::pending().await,
             }
         };
-        let is_unharmed = running && !self.local.note.contains(OUT_OF_MEMORY);
-        let is_paused = self.local.note.ends_with(PAUSED);
+        let is_unharmed = running && !self.condition.lost_process;
+        let is_paused = self.condition.is_paused;
         let pause_toggled = async {
             if !is_paused {
                 return exec.next_pause(id).await;
@@ -392,11 +404,13 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             exit = exited => Some(exit),
             () = exec.oom_kill(id), if is_unharmed => {
                 // The container goes on, so only its status tells the managers.
-                self.local.note = format!("a process was {OUT_OF_MEMORY}");
+                self.condition.lost_process = true;
+                self.renew_note();
                 None
             }
             () = pause_toggled, if running => {
-                note_pause(&mut self.local.note, !is_paused);
+                self.condition.is_paused = !is_paused;
+                self.renew_note();
                 None
             }
             changed = self.wanted.changed() => {

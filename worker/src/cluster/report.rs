@@ -14,7 +14,7 @@ use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::spec::Protocol;
-use skep_proto::task::TaskStatus;
+use skep_proto::task::{TaskCondition, TaskStatus};
 use skep_runtime::cgroup::MemoryPressure;
 use tokio::sync::Notify;
 
@@ -31,6 +31,8 @@ pub struct Outbox {
 #[derive(Debug, Default)]
 struct Inner {
     tasks: Tracked<TaskId, TaskStatus>,
+    /// Sent with the statuses, whose texts change with them.
+    conditions: BTreeMap<TaskId, TaskCondition>,
     networks: Tracked<NetworkId, u64>,
     images: Vec<Digest>,
     images_sent: Option<Vec<Digest>>,
@@ -117,9 +119,23 @@ impl Outbox {
         self.changed.notify_one();
     }
 
+    pub(crate) fn task_with(&self, task: TaskId, status: TaskStatus, condition: TaskCondition) {
+        self.inner().conditions.insert(task, condition);
+        self.task(task, status);
+    }
+
+    pub(crate) fn condition_of(&self, task: TaskId) -> TaskCondition {
+        self.inner()
+            .conditions
+            .get(&task)
+            .copied()
+            .unwrap_or_default()
+    }
+
     /// Forgets a task that managers no longer track.
     pub fn forget(&self, task: TaskId) {
         let mut inner = self.inner();
+        inner.conditions.remove(&task);
         inner.tasks.now.remove(&task);
         inner.tasks.sent.remove(&task);
     }

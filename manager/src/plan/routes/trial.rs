@@ -16,7 +16,7 @@ use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::state::State;
 use crate::state::routes::is_route_label;
-use crate::state::sentences::{self, PORT_CLOSED};
+use crate::state::sentences::PORT_CLOSED;
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -187,14 +187,6 @@ pub(crate) fn reported_tasks(state: &State) -> BTreeSet<TaskId> {
     tasks
 }
 
-/// Whether the update of a service has inherited a version that failed its error rate.
-pub(crate) fn needs_request(service: &Service) -> bool {
-    let revision = service
-        .unfinished()
-        .and_then(|update| service.kept(update.to));
-    revision.is_some_and(sentences::needs_request)
-}
-
 /// How long a task may take to listen, or to respond.
 fn time_limit(state: &State, service: &Service) -> Duration {
     let routes = requested(state, &service.spec).into_iter();
@@ -284,7 +276,7 @@ impl ProxyReports {
         let Some(beyond_monitor) = open_for.checked_sub(update.config.monitor) else {
             return true;
         };
-        if needs_request(service) {
+        if state.update_condition(service).needs_request {
             let all = self.sum(sampled_tasks(state, service));
             if all.errors >= all.requests || all.exceeds(max_rate.into()) {
                 return true;

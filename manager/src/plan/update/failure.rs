@@ -15,7 +15,7 @@ use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
 use crate::plan::routes::sites::withdrawal_warnings;
 use crate::plan::routes::trial::Trial;
-use crate::state::{Change, State};
+use crate::state::{Change, State, UpdateCondition};
 
 /// Crashes that are further apart are unrelated, as in a canary that is held for days.
 const CRASH_WINDOW: Duration = Duration::from_secs(600);
@@ -236,6 +236,17 @@ fn pause(draft: &mut Draft<'_>, service: &Service, update: &mut Update, reason: 
     };
     update.state = state;
     update.message = format!("{what} paused due to failure or early termination: {reason}");
+
+    let has_closed_port = draft.state.tasks_of(service.id).any(|task| {
+        update.failed.contains(&task.slot)
+            && matches!(draft.route_trial(service, task), Trial::Failed(_))
+    });
+    let condition = UpdateCondition {
+        has_closed_port,
+        waits_for_image: false,
+        ..draft.state.update_condition(service)
+    };
+    draft.update_conditions.insert(service.id, condition);
     draft.change(Change::Progressed {
         service: service.id,
         version: service.version,

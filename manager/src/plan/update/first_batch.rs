@@ -10,7 +10,7 @@ use skep_proto::time::ClusterTime;
 
 use super::{SlotTasks, inherit, parallelism};
 use crate::plan::draft::Draft;
-use crate::plan::routes::trial::{Trial, needs_request};
+use crate::plan::routes::trial::Trial;
 use crate::plan::{attempt, restart};
 use crate::state::State;
 
@@ -78,7 +78,7 @@ pub(super) fn excludes(state: &State, service: &Service, slot: Slot) -> bool {
         .kept(update.to)
         .and_then(|revision| revision.spec.mode.replicas());
     let is_added = replicas.is_some_and(|replicas| slot > Slot::Replica(replicas));
-    if !(is_added || needs_request(service))
+    if !(is_added || state.update_condition(service).needs_request)
         || update.config.failure_action == FailureAction::Continue
         || update.config.parallelism == 0
     {

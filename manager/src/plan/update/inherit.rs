@@ -12,7 +12,6 @@ use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
 
 use crate::plan::level;
-use crate::plan::routes::trial;
 use crate::state::{State, pins, uses};
 
 /// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
@@ -65,7 +64,7 @@ pub(super) fn has_failed_rate(state: &State, service: &Service) -> bool {
                 && task.start_at.is_none()
         })
     });
-    (has_failed || trial::needs_request(service)) && has_max_rate(&service.spec)
+    (has_failed || state.update_condition(service).needs_request) && has_max_rate(&service.spec)
 }
 
 fn has_max_rate(spec: &ServiceSpec) -> bool {

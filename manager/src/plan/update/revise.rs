@@ -344,7 +344,7 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
         update.config.order = UpdateOrder::StopFirst;
     }
     if new.spec.labels != old.spec.labels && trial::adds_port(state, &old.spec, &new.spec) {
-        if sentences::is_paused_for_port(update) {
+        if update.state == UpdateState::Paused && state.update_condition(old).has_closed_port {
             // Another port is the correction that the update has waited for.
             update.state = UpdateState::Updating;
             "update in progress".clone_into(&mut update.message);
@@ -583,7 +583,7 @@ pub(crate) fn resumed_in(state: &State, service: &Service, message: String) -> O
     update.message = format!("{}: {}", update.message, sentences::NEEDS_REQUEST);
     let mut history = new.history.iter_mut();
     if let Some(revision) = history.find(|revision| revision.number == update.to)
-        && !trial::needs_request(service)
+        && !state.update_condition(service).needs_request
     {
         add_note(&mut revision.why, sentences::NEEDS_REQUEST);
     }

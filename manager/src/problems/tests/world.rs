@@ -103,7 +103,7 @@ impl World {
         world
     }
 
-    fn apply(&mut self, mut entry: LogEntry) -> crate::state::Outcome {
+    pub(crate) fn apply(&mut self, mut entry: LogEntry) -> crate::state::Outcome {
         (entry.entry.time, entry.entry.wall) = (self.facts.now, self.facts.wall);
         if !entry.operations.is_empty() {
             let bytes = encode_log_entry(&entry);
@@ -114,7 +114,10 @@ impl World {
     }
 
     pub(crate) fn change(&mut self, change: Change) {
-        let outcome = self.apply(entry_with_change(change));
+        let condition = plan::condition_after(&self.state, &change);
+        let mut entry = entry_with_change(change);
+        entry.operations.extend(condition);
+        let outcome = self.apply(entry);
         assert!(outcome.is_fully_applied(), "{outcome:?}");
     }
 
@@ -297,7 +300,10 @@ impl World {
             }
 
             if actions.commits_plan {
-                self.apply(actions.plan.into_entry(now, wall).into());
+                self.apply(LogEntry::new(
+                    actions.plan.into_entry(now, wall),
+                    actions.plan_operations,
+                ));
             }
             for mut proposal in actions.proposals {
                 let outcome = self.apply(proposal.entries.remove(0));

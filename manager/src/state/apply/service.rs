@@ -210,6 +210,7 @@ impl State {
             });
         }
         self.index_service(id, None);
+        self.update_conditions.remove(&id);
         self.forget_lost_users();
         let failed: Vec<_> = self
             .failures

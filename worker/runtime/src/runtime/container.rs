@@ -219,6 +219,14 @@ impl Container {
         self.ended.borrow().clone()
     }
 
+    /// Whether its program was killed at its own memory limit, and not for the node's lack of memory.
+    #[must_use]
+    pub fn ended_at_memory_limit(&self) -> bool {
+        self.ended().is_some_and(|ended| ended.out_of_memory)
+            && !self.group().is_evicted()
+            && self.group().has_reached_memory_limit()
+    }
+
     /// Returns its current state.
     ///
     /// # Errors

@@ -6,6 +6,7 @@ use skep_netd::{Kernel, Netd};
 use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Roots;
+use skep_proto::task::TaskCondition;
 use skep_proto::wire::{self, WireId, successor, v1};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
@@ -63,10 +64,24 @@ pub(super) fn send_report(
         return Ok(());
     };
     *number += 1;
-    let report = v1::NumberedReport {
+    let tasks_with = |has: fn(TaskCondition) -> bool| {
+        let tasks = report.tasks.iter().map(|(task, _)| *task);
+        Vec::from_iter(
+            tasks
+                .filter(|task| has(outbox.condition_of(*task)))
+                .map(WireId::to_bytes),
+        )
+    };
+    let conditions = skep_proto::message!(successor::TaskConditions {
+        paused: tasks_with(|condition| condition.is_paused),
+        lost_process: tasks_with(|condition| condition.lost_process),
+        ended_at_memory_limit: tasks_with(|condition| condition.ended_at_memory_limit),
+    });
+    let report = skep_proto::message!(successor::NumberedReport {
         number: *number,
         report: Some((&report).into()),
-    };
+        conditions: Some(conditions),
+    });
     send(sender, successor::worker_message::Message::Report(report))
 }
 

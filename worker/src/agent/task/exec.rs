@@ -119,6 +119,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::pending()
     }
 
+    /// Returns whether the program was killed at its memory limit.
+    fn ended_at_memory_limit(&self, _task: TaskId) -> bool {
+        false
+    }
+
     /// Waits until a user has paused the container. Cancel-safe.
     fn next_pause(&self, _task: TaskId) -> impl Future<Output = ()> + Send {
         std::future::pending()
@@ -288,6 +293,11 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
             Ok(container) => self.shared().oom_watch().first_kill(&container).await,
             Err(_) => std::future::pending().await,
         }
+    }
+
+    fn ended_at_memory_limit(&self, task: TaskId) -> bool {
+        self.container(task)
+            .is_ok_and(|container| container.ended_at_memory_limit())
     }
 
     fn is_paused(&self, task: TaskId) -> impl Future<Output = bool> + Send {

@@ -1,0 +1,98 @@
+//! The facts about tasks and updates that their released types have no field for. Pure.
+//!
+//! A record is written in the entry that changes its task or service. Without one, the sentences of earlier releases count.
+
+#[cfg(test)]
+mod tests;
+
+use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::service::Service;
+use skep_proto::task::{TaskCondition, TaskStatus};
+
+use super::{Operation, SnapshotObject, State, sentences};
+
+/// What an unfinished update waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct UpdateCondition {
+    /// The target of that update.
+    pub(crate) revision: u64,
+    /// Its version has failed its error rate before, so a quiet minute must not pass it.
+    pub(crate) needs_request: bool,
+    /// It was paused because a task accepts no connection on a route's port.
+    pub(crate) has_closed_port: bool,
+    /// A pull is being repeated.
+    pub(crate) waits_for_image: bool,
+}
+
+impl State {
+    pub(crate) fn task_condition(&self, task: TaskId, status: &TaskStatus) -> TaskCondition {
+        let stored = self.task_conditions.get(&task).copied();
+        stored.unwrap_or_else(|| sentences::task_condition(status))
+    }
+
+    pub(crate) fn update_condition(&self, service: &Service) -> UpdateCondition {
+        let Some(update) = service.unfinished() else {
+            return UpdateCondition::default();
+        };
+        let stored = self.update_conditions.get(&service.id).copied();
+        stored
+            .filter(|condition| condition.revision == update.to)
+            .unwrap_or_else(|| sentences::update_condition(service, update))
+    }
+
+    /// Returns the operation that goes with a new status. Most tasks have no condition, and need no record.
+    pub(crate) fn store_task_condition(
+        &self,
+        task: TaskId,
+        status: &TaskStatus,
+        condition: TaskCondition,
+    ) -> Option<Operation> {
+        let is_needed =
+            condition != TaskCondition::default() || condition != self.task_condition(task, status);
+        (is_needed && self.supports(ClusterFeature::Conditions))
+            .then_some(Operation::SetTaskCondition(task, condition))
+    }
+
+    /// The same for the new form of a service.
+    pub(crate) fn store_update_condition(
+        &self,
+        service: &Service,
+        condition: UpdateCondition,
+    ) -> Option<Operation> {
+        let is_needed = condition.needs_request
+            || condition.has_closed_port
+            || condition.waits_for_image
+            || condition != self.update_condition(service);
+        (is_needed && self.supports(ClusterFeature::Conditions))
+            .then_some(Operation::SetUpdateCondition(service.id, condition))
+    }
+
+    /// Does nothing if the entry's change of the task was dropped.
+    pub(super) fn set_task_condition(&mut self, id: TaskId, condition: TaskCondition) {
+        if self
+            .task(id)
+            .is_some_and(|task| task.version == self.meta.index)
+        {
+            self.task_conditions.insert(id, condition);
+        }
+    }
+
+    /// Does nothing if the entry's change of the service was dropped.
+    pub(super) fn set_update_condition(&mut self, id: ServiceId, condition: UpdateCondition) {
+        if self
+            .service(id)
+            .is_some_and(|service| service.version == self.meta.index)
+        {
+            self.update_conditions.insert(id, condition);
+        }
+    }
+
+    pub(super) fn condition_records(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
+        let (tasks, updates) = (self.task_conditions.iter(), self.update_conditions.iter());
+        tasks
+            .map(|(id, condition)| SnapshotObject::TaskCondition(*id, *condition))
+            .chain(updates.map(|(id, condition)| SnapshotObject::UpdateCondition(*id, *condition)))
+    }
+}
