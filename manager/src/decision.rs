@@ -19,7 +19,7 @@ use crate::plan::encryption::EncryptionReports;
 use crate::plan::probes::ProbeReports;
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
-use crate::plan::{Inputs, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
+use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
 use crate::raft_store::Voters;
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
@@ -42,6 +42,7 @@ pub struct Observations {
     /// The last report of each proxy.
     pub proxies: ProxyReports,
     pub(crate) unresponsive: UnresponsiveNodes,
+    pub(crate) heard: LastHeard,
     /// The silent nodes whose containers a peer reaches.
     pub(crate) reached: BTreeSet<NodeId>,
     /// Those of them where a task has exited or all processes hang.
@@ -105,6 +106,7 @@ impl Observations {
             conditions: view.conditions(),
             wall: self.wall,
             liveness: &self.liveness,
+            heard: &self.heard,
             proxies: Some(&self.proxies),
             stalled: Some(&self.stalled),
             misplaced: None,

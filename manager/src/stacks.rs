@@ -279,7 +279,13 @@ impl Pass<'_> {
             request = Request::new(service.revision, RequestKind::Repeat);
         }
 
-        let (outcome, wake_at) = plan::outcome(self.state, service, request, self.observed.now);
+        let (outcome, wake_at) = plan::confirmed_outcome(
+            self.state,
+            service,
+            request,
+            self.observed.now,
+            &self.observed.heard,
+        );
         if let Some(at) = wake_at {
             self.decisions.wake(at);
         }

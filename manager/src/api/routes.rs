@@ -288,7 +288,9 @@ impl Control {
         request: rollout::Request,
     ) -> (Outcome, Option<ClusterTime>) {
         let now = self.store.now();
-        let (outcome, wake_at) = crate::plan::outcome(state, service, request, now);
+        let heard = self.live.last_heard(std::time::Instant::now(), now);
+        let (outcome, wake_at) =
+            crate::plan::confirmed_outcome(state, service, request, now, &heard);
         if matches!(
             outcome.state,
             OutcomeState::Succeeded | OutcomeState::Canary

@@ -101,6 +101,8 @@ struct NodeLive {
     refusing: bool,
     /// The node gets no new tasks from this time on, unless it is heard from before.
     overdue_at: Instant,
+    /// Its last message, or when this leader began to expect one.
+    heard_at: Instant,
     /// The node counts as silent from this time on.
     deadline: Instant,
     /// While the node reports a disk fault: it counts as down from this time on.
@@ -653,6 +655,20 @@ impl LiveState {
             .collect()
     }
 
+    /// `instant` and `now` are the same moment.
+    pub(crate) fn last_heard(&self, instant: Instant, now: ClusterTime) -> plan::LastHeard {
+        let inner = self.inner();
+        let times = inner.nodes.iter().map(|(node, entry)| {
+            let silence = instant.saturating_duration_since(entry.heard_at);
+            let uptime = now.since(ClusterTime::ZERO);
+            (
+                *node,
+                ClusterTime::ZERO.after(uptime.saturating_sub(silence)),
+            )
+        });
+        plan::LastHeard(times.collect())
+    }
+
     /// Returns why one node would not start a new task at `now`, if so.
     pub(crate) fn why_unresponsive(&self, node: NodeId, now: Instant) -> Option<Unresponsive> {
         self.inner().nodes.get(&node)?.unresponsive(now)
@@ -752,6 +768,7 @@ impl NodeLive {
             stopped: false,
             refusing: false,
             overdue_at: now + full / 2,
+            heard_at: now,
             deadline: now + full,
             disk_deadline: None,
             networks: BTreeMap::new(),
@@ -764,6 +781,7 @@ impl NodeLive {
     }
 
     fn renew(&mut self, now: Instant, full: Duration) {
+        self.heard_at = now;
         self.overdue_at = now + full / 2;
         self.deadline = now + full;
     }

@@ -96,6 +96,7 @@ impl Runner {
         observed.shutting_down = self.live.shutting_down();
         observed.unresponsive = self.live.unresponsive(instant);
         observed.reached = self.live.reached_nodes(instant);
+        observed.heard = self.live.last_heard(instant, now);
         observed.stalled = self.live.stalled_nodes();
         observed.probes = self.live.probes();
         if state.encryption().next_stage().is_some() {

@@ -19,6 +19,7 @@ pub(super) struct Draft<'a> {
     pub(super) base: &'a State,
     pub(super) state: State,
     pub(super) seen: &'a Liveness,
+    pub(super) heard: &'a super::LastHeard,
     pub(super) now: ClusterTime,
     pub(super) wall: WallTime,
     pub(super) ids: &'a mut Ids,
@@ -72,6 +73,7 @@ impl<'a> Draft<'a> {
             base,
             state: base.draft(),
             seen: inputs.liveness,
+            heard: inputs.heard,
             now: inputs.conditions.now.max(base.time()),
             wall: inputs.wall,
             ids,
@@ -168,6 +170,15 @@ impl<'a> Draft<'a> {
     /// Schedules another pass at `at` or earlier.
     pub(super) fn wake(&mut self, at: ClusterTime) {
         self.wake_at = Some(self.wake_at.map_or(at, |known| known.min(at)));
+    }
+
+    /// Whether a running task is known to have run until `end`. If not, another pass follows.
+    pub(super) fn confirms(&mut self, task: &Task, end: ClusterTime) -> bool {
+        let is_confirmed = self.heard.confirms(&self.state, task, end);
+        if !is_confirmed {
+            self.wake(end.max(self.now.after(super::heard::POLL_INTERVAL)));
+        }
+        is_confirmed
     }
 
     /// Whether the pass has reached its size limit. If so, it is truncated and another pass is scheduled.

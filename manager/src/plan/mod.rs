@@ -23,6 +23,7 @@ pub(crate) mod encryption;
 pub mod fence;
 mod files;
 pub(crate) mod filter;
+mod heard;
 mod ids;
 mod job;
 pub mod level;
@@ -71,9 +72,11 @@ use stop::Conditions;
 pub use crate::compat::in_plan::*;
 pub use affinity::check as check_affinity;
 pub use filter::{lacks_encryption, no_suitable_node, templated};
+pub(crate) use heard::LastHeard;
 pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub(crate) use liveness::{RESTART_GRACE, Unresponsive, UnresponsiveNodes};
+pub(crate) use outcome::confirmed_outcome;
 pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
 pub(crate) use ports::cluster_ports;
@@ -137,6 +140,7 @@ pub(crate) struct Inputs<'a> {
     pub(crate) conditions: Conditions<'a>,
     pub(crate) wall: WallTime,
     pub(crate) liveness: &'a Liveness,
+    pub(crate) heard: &'a LastHeard,
     /// Without them, no stop waits for routed requests, and no update fails on their errors.
     pub(crate) proxies: Option<&'a ProxyReports>,
     /// The silent nodes where a task has exited or all processes hang.
@@ -152,6 +156,7 @@ impl<'a> Inputs<'a> {
             conditions: Conditions::without_leader(now),
             wall: WallTime::default(),
             liveness,
+            heard: LastHeard::UNKNOWN,
             proxies: None,
             stalled: None,
             misplaced: None,

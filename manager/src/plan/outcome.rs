@@ -12,6 +12,7 @@ use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
+use super::heard::{LastHeard, POLL_INTERVAL};
 use super::orchestrate::{self, Claim, claim};
 use super::{attempt, fence, filter, restart, update};
 use crate::state::State;
@@ -36,7 +37,19 @@ pub fn outcome(
     request: Request,
     now: ClusterTime,
 ) -> (Outcome, Option<ClusterTime>) {
+    confirmed_outcome(state, service, request, now, LastHeard::UNKNOWN)
+}
+
+/// Like [`outcome`], but a monitor time passes only once the task's node was heard after it.
+pub(crate) fn confirmed_outcome(
+    state: &State,
+    service: &Service,
+    request: Request,
+    now: ClusterTime,
+    heard: &LastHeard,
+) -> (Outcome, Option<ClusterTime>) {
     let mut survey = Survey {
+        heard,
         state,
         any_version: request.kind == RequestKind::Scale,
         now: now.max(state.time()),
@@ -74,6 +87,7 @@ fn unfenced(state: &State, service: &Service) -> Option<String> {
 
 struct Survey<'a> {
     state: &'a State,
+    heard: &'a LastHeard,
     /// Tasks of older specs count too.
     any_version: bool,
     now: ClusterTime,
@@ -194,7 +208,12 @@ impl Survey<'_> {
             return slot;
         }
         if let Some(at) = attempt::stable_at(state, service, task) {
-            let is_stable = self.reached(at) && !state.is_unconfirmed_at(task, at);
+            let due = if self.heard.confirms(state, task, at) {
+                at
+            } else {
+                at.max(self.now.after(POLL_INTERVAL))
+            };
+            let is_stable = self.reached(due) && !state.is_unconfirmed_at(task, at);
             return if is_stable {
                 SlotState::Running
             } else {

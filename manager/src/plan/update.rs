@@ -360,7 +360,7 @@ fn finished(
             _ if draft.route_trial(service, task) != Trial::Passed => return false,
             Some(at) => {
                 let end = at.after(update.config.monitor);
-                if draft.state.is_unconfirmed_at(task, end) {
+                if draft.state.is_unconfirmed_at(task, end) || !draft.confirms(task, end) {
                     return false;
                 }
                 until = until.max(end);

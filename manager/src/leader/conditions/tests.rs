@@ -64,11 +64,12 @@ fn backends(world: &World) -> Vec<u128> {
 }
 
 fn verdict(world: &World) -> OutcomeState {
-    plan::outcome(
+    plan::confirmed_outcome(
         &world.state,
         &world.service("web"),
         Request::NEWEST,
         world.facts.now,
+        &world.heard,
     )
     .0
     .state
@@ -368,4 +369,41 @@ fn a_monitor_time_does_not_pass_while_the_node_cannot_report() {
     world.facts.unresponsive.clear();
     world.run(2);
     assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+/// Lets time pass in which all nodes send heartbeats.
+fn run_heard(world: &mut World, seconds: u64) {
+    for _ in 0..seconds * 2 {
+        let now = world.facts.now;
+        world.heard.0 = world.state.nodes().map(|node| (node.id, now)).collect();
+        world.tick();
+    }
+}
+
+#[test]
+fn a_monitor_time_ends_with_the_first_heartbeat_after_it() {
+    let mut world = World::new();
+    run_heard(&mut world, 1);
+    create(&mut world, "web", |_| {});
+    assert_eq!(verdict(&world), OutcomeState::InProgress);
+    run_heard(&mut world, 1);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+
+    world.set_image("web", "works-too");
+    world.run(20);
+    assert!(world.service("web").updating().is_some());
+    run_heard(&mut world, 1);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+#[test]
+fn start_first_keeps_the_old_task_if_the_new_one_exits_at_once() {
+    let mut world = with_web(|spec| spec.update.order = UpdateOrder::StartFirst);
+    let old = world.state.tasks_unordered().next().unwrap().id;
+    for (image, stays) in [("crashes", true), ("works-too", false)] {
+        world.set_image("web", image);
+        run_heard(&mut world, 10);
+        let desired = world.state.task(old).unwrap().desired;
+        assert_eq!(desired == TaskState::Running, stays, "{image}");
+    }
 }

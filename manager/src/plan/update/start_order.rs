@@ -2,7 +2,9 @@
 //! its task during an update. Pure.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::ids::TaskId;
 use skep_proto::node::NodeState;
@@ -18,22 +20,25 @@ use crate::plan::stop::{self, Purpose};
 use crate::plan::{attempt, fence, stateful};
 use crate::state::{Change, State};
 
+/// Without a health check, a program with a wrong flag or a missing file is reported as running before it exits.
+const FIRST_START: Duration = Duration::from_secs(1);
+
 /// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
 /// longer wanted is stopped immediately.
 pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
     let mut slots = draft.slots(SlotFilter::Several);
-    // The report of a proxy marks no slot.
-    for service in draft
-        .state
-        .updating()
-        .take_while(|_| draft.state.uses_routes())
-    {
+    let mut unproven = BTreeSet::new();
+    // Neither a heartbeat nor the report of a proxy marks a slot.
+    for service in Vec::from_iter(draft.state.updating().cloned()) {
         slots.extend(
             draft
                 .state
                 .doubled(service.id)
                 .map(|slot| (service.id, slot)),
         );
+        if may_exit_at_once(draft, &service) {
+            unproven.insert(service.id);
+        }
     }
     for (id, slot) in slots {
         let Some(service) = draft.state.service(id).cloned() else {
@@ -48,7 +53,8 @@ pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
             .any(|it| is_done(&draft.state, &service, it));
         for task in superfluous(&draft.state, &service, slot) {
             if task.status.state == TaskState::Running && !done {
-                if !awaits_proxies(draft, &service, slot)
+                if !unproven.contains(&id)
+                    && !awaits_proxies(draft, &service, slot)
                     && draft.guard().check(&task, Purpose::Handover).is_ok()
                 {
                     draft.replace(task.id, target_revision(&service));
@@ -61,6 +67,28 @@ pub(super) fn stop_superfluous(draft: &mut Draft<'_>) {
             }
         }
     }
+}
+
+/// Whether a start-first update has running tasks, and none has outlasted [`FIRST_START`] or a shorter monitor time.
+fn may_exit_at_once(draft: &mut Draft<'_>, service: &Service) -> bool {
+    let Some(update) = service.updating().filter(|update| {
+        update.config.order == UpdateOrder::StartFirst && !update.state.rolls_back()
+    }) else {
+        return false;
+    };
+    let state = &draft.state;
+    let oldest = state
+        .tasks_of(service.id)
+        .filter(|task| {
+            task.template == service.template
+                && task.desired == TaskState::Running
+                && task.status.state == TaskState::Running
+        })
+        .filter_map(|task| Some((state.times(task.id).running?, task.clone())))
+        .min_by_key(|(since, _)| *since);
+    oldest.is_some_and(|(since, task)| {
+        !draft.confirms(&task, since.after(FIRST_START.min(update.config.monitor)))
+    })
 }
 
 /// Whether the new task of a slot runs, but is not known to serve the requests of its routes.

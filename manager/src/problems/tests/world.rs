@@ -39,6 +39,7 @@ pub(crate) struct World {
     /// Whether the nodes confirm each stage of encryption.
     pub(crate) confirms_encryption: bool,
     pub(crate) images_have_volumes: bool,
+    pub(crate) heard: plan::LastHeard,
     pub(crate) voters: Voters,
     pub(crate) boot_id: Option<String>,
     pub(crate) shutting_down: BTreeSet<NodeId>,
@@ -66,6 +67,7 @@ impl World {
             is_repaired: false,
             confirms_encryption: true,
             images_have_volumes: false,
+            heard: plan::LastHeard::default(),
             voters: Voters::default(),
             boot_id: None,
             shutting_down: BTreeSet::new(),
@@ -275,6 +277,7 @@ impl World {
             observed.unresponsive.clone_from(&self.facts.unresponsive);
             observed.probes.clone_from(&self.facts.probes);
             observed.reached.extend(self.facts.unresponsive.keys());
+            observed.heard.clone_from(&self.heard);
             observed.voters.clone_from(&self.voters);
             observed.boot_id.clone_from(&self.boot_id);
             observed.shutting_down.clone_from(&self.shutting_down);
