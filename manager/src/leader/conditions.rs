@@ -25,6 +25,9 @@ use crate::state::{Cause, NodeCondition, Operation, State};
 /// The probes have found by then whether a move has helped.
 const MOVE_TRIAL: Duration = Duration::from_secs(30);
 
+/// A daemon that is silent for no longer than this loses no task for its outdated backends.
+const SHORT_PAUSE: Duration = Duration::from_secs(10);
+
 /// How long a replaced task on a silent node may respond to the requests that it has. Its clients are then reset.
 const LAST_REQUESTS: Duration = Duration::from_secs(5);
 
@@ -153,10 +156,15 @@ fn should_move(
     decisions: &mut Decisions,
 ) -> bool {
     let serving = state.serving(task);
-    let impairment = serving.cut_off().or(serving.impaired_by(Cause::Outdated));
+    let outdated = serving.impaired_by(Cause::Outdated).map(|impairment| {
+        let silent_since = task.node.and_then(|node| state.serving_since(node));
+        let pause_end = silent_since.unwrap_or(impairment.since).after(SHORT_PAUSE);
+        impairment.lasting_at().max(pause_end)
+    });
     let due = state
         .unreported_exit(task)
-        .or(impairment.map(|impairment| impairment.lasting_at()));
+        .or(serving.cut_off().map(|impairment| impairment.lasting_at()))
+        .or(outdated);
     let (Some(due), Some(service), Some(spec)) = (
         due,
         state.service(task.service),

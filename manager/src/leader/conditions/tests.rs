@@ -407,3 +407,19 @@ fn start_first_keeps_the_old_task_if_the_new_one_exits_at_once() {
         assert_eq!(desired == TaskState::Running, stays, "{image}");
     }
 }
+
+#[test]
+fn a_short_pause_during_the_update_of_another_service_moves_no_task() {
+    let mut world = with_web(|_| {});
+    create(&mut world, "api", |spec| pin(spec, "node-3"));
+    world.set_image("api", "works-too");
+    freeze(&mut world);
+
+    let end = world.state.serving_since(FIRST).unwrap().after(SHORT_PAUSE);
+    while world.facts.now < end {
+        assert_eq!(world.state.tasks_of(world.service("web").id).count(), 1);
+        world.tick();
+    }
+    world.run(4);
+    assert_eq!(backends(&world), [2]);
+}
