@@ -270,6 +270,7 @@ mod planner {
             wall,
             liveness: seen,
             proxies,
+            heard: crate::plan::LastHeard::UNKNOWN,
             stalled: None,
             misplaced: None,
         };

@@ -10,6 +10,8 @@ use crate::{disk, package, prepare, take_turn};
 const ONE_LARGE: &str =
     r#"exec awk 'BEGIN { s = "x"; for (i = 0; i < 20; i++) s = s s; while (1) kept[n++] = s n }'"#;
 const MANY_SMALL: &str = "while sleep 0.3; do dd if=/dev/zero bs=12M count=1 | sleep 9999 & done";
+const LARGE_FILE: &str =
+    "dd if=/dev/zero of=/file bs=1M count=900 && cat /file /file >/dev/null && rm /file";
 /// The inner shell exits when a fork fails.
 const FORKS: &str = "sh -c 'while :; do sleep 9999 & done'; exec sleep 20";
 const SITE: &str = "wget -qO /dev/null --tries 1 --header 'Host: web.test' http://127.0.0.1";
@@ -84,6 +86,12 @@ fn leaks_a_greedy_build_and_endless_forks_hurt_only_themselves() {
         let answers = machine.run("sleep 7; sort -u /root/answers; : >/root/answers");
         assert_eq!(answers.trim(), "site 0\nssh 0", "during {what}");
     };
+
+    let task = run_service(&machine, "cache", LARGE_FILE);
+    assert!(task.to_lowercase().contains("complete"), "{task}");
+    let status = machine.run("skep status || true");
+    assert!(!status.contains("memory"), "{status}");
+    check("the large file");
 
     for (name, script) in [("large", ONE_LARGE), ("small", MANY_SMALL)] {
         let task = run_service(&machine, name, script);

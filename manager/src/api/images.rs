@@ -4,10 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{BoxFuture, FutureExt};
+use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
-use skep_proto::ids::RequestId;
-use skep_proto::image::{Digest, Image, ImageRef, RegistryAuth, familiar};
+use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::image::{BUILT_IN, Digest, Image, ImageRef, RegistryAuth, familiar};
+use skep_proto::option::wants_spare_image;
 use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
 use skep_proto::wire::v1;
 use tokio::sync::OnceCell;
@@ -289,6 +290,35 @@ impl Control {
         };
         container.image = ImageRef { name, digest };
         Ok(resolution)
+    }
+
+    /// Returns the services whose failover relies on a registry that does not give them their image now.
+    pub(super) async fn unavailable_at_registry(&self, state: &State) -> Vec<ServiceId> {
+        let mut checks = Vec::new();
+        for service in state.services().filter(|service| service.removed.is_none()) {
+            let container = &service.spec.task.container;
+            let ImageRef { name, digest } = &container.image;
+            let pulls = container.pull == PullPolicy::Always
+                || !wants_spare_image(&service.spec.labels)
+                    && state
+                        .image(name)
+                        .is_none_or(|image| image.named_by.is_some());
+            if !pulls || name == BUILT_IN || service.spec.mode.replicas() <= Some(0) {
+                continue;
+            }
+            let image = digest.map_or_else(|| name.clone(), |digest| format!("{name}@{digest}"));
+            let options = ImageOptions {
+                auth: service.logins.of(name).map(|auth| auth.as_ref().clone()),
+                ..ImageOptions::default()
+            };
+            checks.push(async move {
+                self.ask(&image, &options, true)
+                    .await
+                    .is_err()
+                    .then_some(service.id)
+            });
+        }
+        join_all(checks).await.into_iter().flatten().collect()
     }
 
     /// Resolves an image at its registry.

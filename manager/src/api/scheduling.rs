@@ -5,9 +5,11 @@ use std::time::Instant;
 
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
+use skep_proto::image::Digest;
 use skep_proto::level::ClusterFeature;
 use skep_proto::message;
 use skep_proto::service::Service;
+use skep_proto::spec::PullPolicy;
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::v2::scheduling_server::Scheduling;
@@ -115,10 +117,11 @@ impl Scheduling for Control {
         let state = self.read().await?;
         let (voters, now) = (self.store.voters(&state), self.store.now());
         let seen = self.live.seen(Instant::now(), state.meta().looked);
+        let unavailable = self.unavailable_at_registry(&state).await;
         let mut losses = Vec::new();
         for (name, lost) in groups(&state, &request.get_ref().by)? {
             let loses_quorum = voters.reachable.difference(&lost).count() <= voters.count / 2;
-            let images = lost_images(&state, &seen, &lost);
+            let images = lost_images(&state, &seen, &lost, &unavailable);
             let (copy, seen, nodes) = (state.clone(), seen.clone(), lost.clone());
             // One at a time, so that the work ends with the call.
             let found =
@@ -147,19 +150,43 @@ impl Scheduling for Control {
 }
 
 /// The images of services that no other node has. A registry may not have them either by then.
-fn lost_images(state: &State, seen: &Liveness, lost: &BTreeSet<NodeId>) -> BTreeSet<String> {
-    let images = for_failover(state).into_iter().filter(|(digest, _)| {
+///
+/// The services in `unavailable` rely on their registry, which does not give them their image now.
+fn lost_images(
+    state: &State,
+    seen: &Liveness,
+    lost: &BTreeSet<NodeId>,
+    unavailable: &[ServiceId],
+) -> BTreeSet<String> {
+    let is_lost = |digest: Digest| {
         let mut holders = seen
             .nodes
             .iter()
-            .filter(|(_, it)| it.images.contains(digest));
+            .filter(|(_, node)| node.images.contains(&digest));
         holders.all(|(id, _)| lost.contains(id) || state.is_down(*id))
-    });
+    };
+    let images = for_failover(state)
+        .into_iter()
+        .filter(|(digest, _)| is_lost(*digest));
     let users = images
         .flat_map(|(_, users)| users)
-        .filter_map(|it| state.service(it));
+        .filter_map(|id| state.service(id));
+
+    let pulling = unavailable
+        .iter()
+        .filter_map(|id| state.service(*id))
+        .filter(|service| {
+            let container = &service.spec.task.container;
+            let moves = state.tasks_of(service.id).any(|task| {
+                !task.status.state.ended() && task.node.is_some_and(|node| lost.contains(&node))
+            });
+            moves
+                && (container.pull == PullPolicy::Always
+                    || container.image.digest.is_some_and(is_lost))
+        });
     users
-        .map(|it| it.spec.task.container.image.name.clone())
+        .chain(pulling)
+        .map(|service| service.spec.task.container.image.name.clone())
         .collect()
 }
 

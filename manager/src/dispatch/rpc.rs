@@ -464,16 +464,16 @@ fn probed_ids<T: wire::WireId>(ids: &[Vec<u8>], field: &'static str) -> Result<V
 
 fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions, WireError> {
     let mut conditions = TaskConditions::new();
-    for task in probed_ids(&message.paused, "conditions.paused")? {
+    for id in &message.paused {
+        let task = wire::id(id, "conditions.paused")?;
         conditions.entry(task).or_default().is_paused = true;
     }
-    for task in probed_ids(&message.lost_process, "conditions.lost_process")? {
+    for id in &message.lost_process {
+        let task = wire::id(id, "conditions.lost_process")?;
         conditions.entry(task).or_default().lost_process = true;
     }
-    for task in probed_ids(
-        &message.ended_at_memory_limit,
-        "conditions.ended_at_memory_limit",
-    )? {
+    for id in &message.ended_at_memory_limit {
+        let task = wire::id(id, "conditions.ended_at_memory_limit")?;
         conditions.entry(task).or_default().ended_at_memory_limit = true;
     }
     Ok(conditions)

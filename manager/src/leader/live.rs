@@ -1,6 +1,8 @@
 //! The leader's in-memory liveness data: sessions, deadlines, acknowledgements and images. Workers report it again
 //! whenever a session opens. It also holds what the leader's calls share with the API.
 
+mod silence;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,7 +24,7 @@ use crate::decision::LeaderView;
 use crate::images::calls::ImageCopies;
 use crate::plan::encryption::EncryptionReports;
 use crate::plan::probes::{ProbeReport, ProbeReports};
-use crate::plan::{self, Liveness, NodeLiveness, Pulls, Unresponsive, UnresponsiveNodes};
+use crate::plan::{self, Liveness, NodeLiveness, Pulls, Unresponsive};
 use crate::routes::calls::Proxies;
 use crate::state::State;
 use crate::volumes::moves::calls::Transfers;
@@ -644,95 +646,6 @@ impl LiveState {
         self.in_session(session, |entry| {
             std::mem::replace(&mut entry.refusing, refusing) != refusing
         });
-    }
-
-    /// Returns the nodes that would not start a new task at `now`.
-    pub(crate) fn unresponsive(&self, now: Instant) -> UnresponsiveNodes {
-        let inner = self.inner();
-        let nodes = inner.nodes.iter();
-        nodes
-            .filter_map(|(node, entry)| Some((*node, entry.unresponsive(now)?)))
-            .collect()
-    }
-
-    /// `instant` and `now` are the same moment.
-    pub(crate) fn last_heard(&self, instant: Instant, now: ClusterTime) -> plan::LastHeard {
-        let inner = self.inner();
-        let times = inner.nodes.iter().map(|(node, entry)| {
-            let silence = instant.saturating_duration_since(entry.heard_at);
-            let uptime = now.since(ClusterTime::ZERO);
-            (
-                *node,
-                ClusterTime::ZERO.after(uptime.saturating_sub(silence)),
-            )
-        });
-        plan::LastHeard(times.collect())
-    }
-
-    /// Returns why one node would not start a new task at `now`, if so.
-    pub(crate) fn why_unresponsive(&self, node: NodeId, now: Instant) -> Option<Unresponsive> {
-        self.inner().nodes.get(&node)?.unresponsive(now)
-    }
-
-    /// Sets the nodes that each heartbeat's response asks about.
-    pub(crate) fn ask_about(&self, silent: &[NodeId]) {
-        let mut inner = self.inner();
-        if *inner.silent != *silent {
-            inner.silent = silent.into();
-            inner.reached.retain(|node, _| silent.contains(node));
-        }
-    }
-
-    pub(crate) fn silent_nodes(&self) -> Arc<[NodeId]> {
-        Arc::clone(&self.inner().silent)
-    }
-
-    /// Records that a peer reaches the containers of `nodes`. That holds for half of the time `full`, which is several heartbeats.
-    /// It also gets the beacons of those in `confirmed`.
-    pub(crate) fn reached(
-        &self,
-        nodes: &[NodeId],
-        confirmed: &[NodeId],
-        now: Instant,
-        full: Duration,
-    ) {
-        let mut inner = self.inner();
-        let mut is_news = false;
-        for node in nodes {
-            if !inner.silent.contains(node) {
-                continue;
-            }
-            let before = inner.reached.remove(node).filter(|reach| reach.until > now);
-            let confirmed = match &before {
-                Some(before) if !confirmed.contains(node) => before.confirmed,
-                _ => now,
-            };
-            let reach = Reach {
-                until: now + full / 2,
-                confirmed,
-                is_stalled: now.saturating_duration_since(confirmed) >= STALLED_AFTER,
-            };
-            is_news |= before.is_none_or(|before| before.is_stalled != reach.is_stalled);
-            inner.reached.insert(*node, reach);
-        }
-        drop(inner);
-        if is_news {
-            self.wake();
-        }
-    }
-
-    /// Returns the silent nodes whose containers a peer reaches at `now`.
-    pub(crate) fn reached_nodes(&self, now: Instant) -> BTreeSet<NodeId> {
-        let inner = self.inner();
-        let current = inner.reached.iter().filter(|(_, reach)| reach.until > now);
-        current.map(|(node, _)| *node).collect()
-    }
-
-    /// Returns the silent nodes whose kernel answers, but where a task has exited or all processes hang.
-    pub(crate) fn stalled_nodes(&self) -> BTreeSet<NodeId> {
-        let inner = self.inner();
-        let stalled = inner.reached.iter().filter(|(_, reach)| reach.is_stalled);
-        stalled.map(|(node, _)| *node).collect()
     }
 
     /// Returns when a node next becomes overdue, or a peer's report expires.

@@ -90,7 +90,8 @@ impl State {
     }
 
     pub(super) fn condition_records(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
-        let (tasks, updates) = (self.task_conditions.iter(), self.update_conditions.iter());
+        let tasks = self.task_conditions.iter();
+        let updates = self.update_conditions.iter();
         tasks
             .map(|(id, condition)| SnapshotObject::TaskCondition(*id, *condition))
             .chain(updates.map(|(id, condition)| SnapshotObject::UpdateCondition(*id, *condition)))

@@ -260,3 +260,35 @@ fn a_filling_disk_loses_its_oldest_images_that_can_be_pulled_again() {
     shell(&cluster, "node-2", &format!("rm {STORE}/filler"));
     cluster.skep_ok("node-2", "image pull outside:5000/app:2");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_capacity_drill_asks_the_registry_that_a_failover_relies_on() {
+    let cluster = Cluster::up_with(SKEP, 1, 1, &["--insecure-registry=outside:5000"]);
+    let mut registry = Registry::new(5000, Kind::Plain);
+    image(8).put(&registry.store(), "app", "1");
+    let names_image = || {
+        cluster
+            .skep_output("node-1", "drill capacity")
+            .out
+            .contains("outside:5000/app:1")
+    };
+
+    for flag in ["--spare-image=none", "--pull=always"] {
+        registry.start(&cluster);
+        cluster.skep(
+            "node-1",
+            &[
+                "service",
+                "create",
+                "--name=app",
+                flag,
+                "outside:5000/app:1",
+            ],
+        );
+        cluster.until("the image can be had", || !names_image());
+        registry.stop();
+        assert!(names_image(), "{flag}");
+        cluster.skep("node-1", &["service", "rm", "app"]);
+    }
+}

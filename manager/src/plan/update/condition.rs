@@ -19,7 +19,8 @@ pub(crate) fn condition_after(state: &State, change: &Change) -> Option<Operatio
         }),
         _ => return None,
     };
-    let (old, update) = (state.service(new.id)?, new.unfinished()?);
+    let old = state.service(new.id)?;
+    let update = new.unfinished()?;
 
     let needs_request = match old.unfinished().filter(|before| before.to == update.to) {
         Some(before) if before.state == update.state => return None,

@@ -36,7 +36,8 @@ fn a_problem_follows_the_condition_of_a_task_and_not_its_message() {
     let mut world = with_web();
     for (text, is_paused) in [(PAUSED, false), ("frozen", true), ("", false)] {
         let running = world.state.tasks_unordered().next().unwrap();
-        let (task, mut status) = (running.id, running.status.clone());
+        let task = running.id;
+        let mut status = running.status.clone();
         status.message = text.to_owned();
         let condition = message!(TaskCondition { is_paused });
         let operation = world.state.store_task_condition(task, &status, condition);

@@ -74,7 +74,7 @@ fn lines(loss: &Loss) -> Vec<String> {
     for (what, names) in [
         ("displaced", &loss.displaced),
         ("volumes without another copy", &loss.volumes),
-        ("images without another copy", &loss.images),
+        ("images that no other node can get", &loss.images),
     ] {
         lines.extend((!names.is_empty()).then(|| format!("  {what}: {}", names.join(", "))));
     }
