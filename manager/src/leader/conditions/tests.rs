@@ -385,7 +385,7 @@ fn a_monitor_time_ends_with_the_first_heartbeat_after_it() {
     let mut world = World::new();
     run_heard(&mut world, 1);
     create(&mut world, "web", |_| {});
-    assert_eq!(verdict(&world), OutcomeState::InProgress);
+    assert_eq!(verdict(&world), OutcomeState::Verifying);
     run_heard(&mut world, 1);
     assert_eq!(verdict(&world), OutcomeState::Succeeded);
 

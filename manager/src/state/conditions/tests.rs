@@ -45,7 +45,11 @@ fn a_problem_follows_the_condition_of_a_task_and_not_its_message() {
         let restored = commit(&mut world, Change::Observed { task, status }, operation);
         assert_eq!(restored.task_conditions.get(&task), Some(&condition));
         world.run(30);
-        assert_eq!(world.names().contains(&"web"), is_paused, "{text}");
+        assert_eq!(
+            world.names().contains(&"container-paused"),
+            is_paused,
+            "{text}"
+        );
     }
 }
 
