@@ -16,7 +16,7 @@ use crate::nft::{Datum, Edit, Expr, Family, Header, Hook, Key, Kind, Policy, Reg
 use crate::rules::expressions::{base, chain, load, recreate, rule};
 use crate::step::ConntrackFilter;
 
-const TABLE: Table = Table {
+pub(super) const TABLE: Table = Table {
     family: Family::Ip,
     name: "skep-contacted",
 };

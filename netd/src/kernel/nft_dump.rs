@@ -129,6 +129,9 @@ pub(super) fn keys(socket: &Socket, table: &str, map: &str) -> io::Result<Vec<Ve
 }
 
 fn add_chain(ruleset: &mut Ruleset, chain: &Object) {
+    if chain.text(1) == super::contacted::TABLE.name {
+        return;
+    }
     if !chain.is_ours() {
         let routes = matches!(chain.family.1, Family::Ip | Family::Inet);
         let hook = number(chain.get(&[4, 1]));
