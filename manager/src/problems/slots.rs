@@ -174,6 +174,18 @@ impl<'a> SlotTasks<'a> {
         Some((since, lifetime.saturating_mul(2).max(STEADY_AFTER)))
     }
 
+    /// Returns when the node of the task that `current` replaces went down, if it still is.
+    fn lost_since(&self, state: &State, current: &Task) -> Option<ClusterTime> {
+        let earlier = state
+            .tasks_in(current.service, self.slot)
+            .filter(|task| task.id != current.id);
+        let previous = earlier.max_by_key(|task| task.created)?;
+        let node = state.node(previous.node?)?;
+        state
+            .is_down(node.id)
+            .then(|| node.status.since.min(current.created))
+    }
+
     /// Returns since when the slot has lacked a running task, once that is more than the normal course of a start.
     pub(super) fn missing(
         &self,
@@ -194,7 +206,10 @@ impl<'a> SlotTasks<'a> {
         } else if let Some(node) = node.filter(|node| state.is_down(node.id)) {
             (node.status.since, PLAN_GRACE)
         } else if node.is_none() && !current.status.error.is_empty() && !is_changing {
-            (current.created, PLAN_GRACE)
+            (
+                self.lost_since(state, current).unwrap_or(current.created),
+                PLAN_GRACE,
+            )
         } else {
             // A delay after a run that succeeded is the pause of periodic work.
             let has_failed = self

@@ -288,7 +288,8 @@ fn a_capacity_drill_asks_the_registry_that_a_failover_relies_on() {
         );
         cluster.until("the image can be had", || !names_image());
         registry.stop();
-        assert!(names_image(), "{flag}");
+        // The leader remembers for a moment that it has just resolved the tag.
+        cluster.until("the drill names the image", names_image);
         cluster.skep("node-1", &["service", "rm", "app"]);
     }
 }

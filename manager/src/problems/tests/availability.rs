@@ -291,3 +291,21 @@ fn a_shortened_cause_keeps_its_end() {
         "{cause}"
     );
 }
+
+#[test]
+fn a_problem_has_no_gap_when_a_task_that_never_ran_is_given_up_with_its_node() {
+    let mut world = World::new();
+    let mut spec = spec("app", "slow");
+    spec.task.constraints = vec!["node.hostname==node-1".parse().unwrap()];
+    spec.lost_after = Some(Duration::from_secs(10));
+    world.create(spec);
+    world.run(2);
+    world.turn(1, NodeState::Down);
+    world.run(3);
+
+    for tick in 0..40 {
+        world.tick();
+        assert!(world.names().contains(&"replicas-missing"), "tick {tick}");
+    }
+    assert_eq!(world.state.tasks().count(), 2);
+}
