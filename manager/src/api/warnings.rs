@@ -14,7 +14,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
 use super::services::new_service;
-use crate::plan::{Author, lacks_encryption, revoked, volumes};
+use crate::plan::{Author, lacks_encryption, revoked, silent_peers, volumes};
 use crate::state::State;
 
 const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes after its start goes unnoticed and the \
@@ -35,6 +35,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     warnings.extend(of_spec(state, &service));
     warnings.extend(volumes::left_behind(state, &service));
     warnings.extend(of_backups(state, &service));
+    warnings.extend(silent_peers::warning(state, &service));
     warnings.extend(crate::routes::warnings(state, &service));
     warnings.extend(crate::routes::withdrawal_warnings(state, spec, None));
     warnings.extend(of_hosts(state));
@@ -121,6 +122,9 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
         &new.spec,
         Some(&old.spec),
     ));
+    if replaces || new.spec.mode.replicas() > old.spec.mode.replicas() {
+        warnings.extend(silent_peers::warning(state, new));
+    }
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
     }

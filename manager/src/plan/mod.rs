@@ -49,6 +49,7 @@ pub mod rotation;
 pub(crate) mod routes;
 pub(crate) mod scale_down;
 mod shutdown;
+pub(crate) mod silent_peers;
 mod spread;
 pub(crate) mod stateful;
 pub(crate) mod stop;

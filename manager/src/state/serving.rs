@@ -29,7 +29,7 @@ pub struct NodeCondition {
     pub(crate) unsteady: Option<ClusterTime>,
     /// The tasks whose exit its silent daemon has not reported.
     pub(crate) exited: BTreeMap<TaskId, ClusterTime>,
-    /// The tasks whose VIPs and DNS records still have a backend that is gone.
+    /// The tasks that still route to a backend that is gone, or cannot reply to a new one.
     pub(crate) outdated: BTreeMap<TaskId, ClusterTime>,
     /// The tasks that stop once a replacement runs on another node.
     pub(crate) moving: BTreeSet<TaskId>,
@@ -92,7 +92,9 @@ impl Impairment {
     pub(crate) fn describe(self, host: &str) -> String {
         let fault = match self.cause {
             Cause::Isolated => "whose containers the other nodes cannot reach",
-            Cause::Outdated => "which gets no updates and still routes to tasks that are gone",
+            Cause::Outdated => {
+                "which gets no updates, so it does not know the current tasks of its networks"
+            }
             Cause::Separated => "whose containers another node cannot reach",
             Cause::Unsteady => "which keeps going down",
         };

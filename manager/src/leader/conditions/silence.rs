@@ -82,7 +82,7 @@ impl Memory {
         }
     }
 
-    /// Returns the networks of which a node lacks the newest view, each with the services that have lost a backend since.
+    /// Returns the networks of which a node lacks the newest view, each with the services that have lost or gained a backend since.
     fn changed_services(
         &mut self,
         state: &State,
@@ -121,7 +121,15 @@ impl Memory {
                     .task(*task)
                     .is_none_or(|task| state.serving(task) == Serving::No)
             });
-            changed.insert(network, gone.map(|(_, service)| *service).collect());
+            // The node has no forwarding entry for a new task, so its replies do not get there.
+            let mut new = BTreeSet::from_iter(backends(state, network, u64::MAX));
+            for backend in known.iter() {
+                new.remove(backend);
+            }
+            changed.insert(
+                network,
+                gone.chain(&new).map(|(_, service)| *service).collect(),
+            );
         }
         changed
     }

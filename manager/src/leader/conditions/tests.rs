@@ -423,3 +423,17 @@ fn a_short_pause_during_the_update_of_another_service_moves_no_task() {
     world.run(4);
     assert_eq!(backends(&world), [2]);
 }
+
+#[test]
+fn a_service_on_a_silent_node_is_impaired_once_a_possible_client_starts() {
+    let mut world = with_web(|spec| pin(spec, "node-1"));
+    freeze(&mut world);
+    world.run(10);
+    assert!(!world.names().contains(&"service-impaired"));
+
+    create(&mut world, "api", |_| {});
+    assert!(world.names().contains(&"service-impaired"));
+    let warning = |name| plan::silent_peers::warning(&world.state, &world.service(name));
+    assert!(warning("api").unwrap().contains("cannot reach web"));
+    assert_eq!(warning("web"), None);
+}
