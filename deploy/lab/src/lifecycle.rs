@@ -107,7 +107,7 @@ pub(crate) fn add_disk(paths: &LabPaths, name: &str) -> Result<(), LabError> {
 }
 
 pub(crate) fn signal_daemon(paths: &LabPaths, name: &str, signal: Signal) -> Result<(), LabError> {
-    let _lock = paths.lock()?;
+    // It changes no record, and the lock would make it wait for other labs to start or stop.
     let record = paths.read()?;
     let m = node(&record, name)?;
     alive(paths, m)?;
