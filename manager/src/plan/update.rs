@@ -175,13 +175,8 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
         if draft.full() {
             return Reversal::No;
         }
-        replace(
-            draft,
-            service,
-            &update,
-            it.tasks,
-            kept.contains(&it.tasks.slot),
-        );
+        let is_kept = kept.contains(&it.tasks.slot);
+        replace(draft, service, &update, it.tasks, is_kept);
     }
     batch::stop_old_tasks(draft, service, &slots, &update);
     Reversal::No
