@@ -522,7 +522,11 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
         )),
         Some(Message::Report(it)) => {
             let report: Report = wire::message(it.report, "report")?;
-            let conditions = it.conditions.as_ref().map(task_conditions).transpose()?;
+            let conditions = message
+                .conditions
+                .as_ref()
+                .map(task_conditions)
+                .transpose()?;
             Some(FromWorker::Report(it.number, report, conditions))
         }
         _ => None,

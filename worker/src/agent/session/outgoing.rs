@@ -77,12 +77,15 @@ pub(super) fn send_report(
         lost_process: tasks_with(|condition| condition.lost_process),
         ended_at_memory_limit: tasks_with(|condition| condition.ended_at_memory_limit),
     });
-    let report = skep_proto::message!(successor::NumberedReport {
+    let report = v1::NumberedReport {
         number: *number,
         report: Some((&report).into()),
+    };
+    let message = skep_proto::message!(successor::WorkerMessage {
+        message: Some(successor::worker_message::Message::Report(report)),
         conditions: Some(conditions),
     });
-    send(sender, successor::worker_message::Message::Report(report))
+    sender.try_send(message).map_err(|_| SessionError::Full)
 }
 
 /// Sends the status of the last drill. Repeated in each session, since it may not have been received.
