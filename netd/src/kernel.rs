@@ -28,6 +28,7 @@ mod reset;
 mod route;
 mod socket;
 mod sysctl;
+mod tunnel_tap;
 mod watch;
 mod wireguard;
 
@@ -44,6 +45,7 @@ pub(crate) use describe::describe;
 pub use fake::FakeKernel;
 pub use linux::LinuxKernel;
 pub use partition::Partition;
+pub(crate) use tunnel_tap::Origin;
 
 #[doc(hidden)]
 pub use crate::compat::in_kernel::*;

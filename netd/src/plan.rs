@@ -150,6 +150,29 @@ impl NetworkGoal {
         !self.is_encrypted() || self.standby.is_some()
     }
 
+    /// Adds the entries that the tunnel has, which the standby process may have learned.
+    pub(crate) fn with_learned(&self, seen: &NamespaceSnapshot) -> Self {
+        let mut goal = self.clone();
+        let Some(sender) = intact_tunnel(seen, self.tunnel) else {
+            return goal;
+        };
+
+        let forwarding = seen.forwarding.iter().filter(|entry| entry.dev == sender);
+        let macs = BTreeSet::from_iter(forwarding.clone().map(|entry| entry.mac));
+        goal.forwarding.retain(|entry| !macs.contains(&entry.mac));
+        goal.forwarding.extend(forwarding.map(|entry| Forwarding {
+            dev: VXLAN.to_owned(),
+            ..*entry
+        }));
+        let neighbours = seen
+            .neighbours
+            .iter()
+            .filter(|entry| **entry == Neighbour::container(sender, entry.address));
+        goal.neighbours
+            .extend(neighbours.map(|entry| Neighbour::container(VXLAN, entry.address)));
+        goal
+    }
+
     /// Adds an address that is on another node.
     pub fn far(&mut self, address: Ipv4Addr, mac: Mac, node: &NodeView) {
         let host = if self.is_encrypted() {

@@ -35,6 +35,7 @@ use crate::plan::{self, NetworkGoal, Underlay};
 use crate::ports::publish::{NodePort, PortFailures};
 use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
+use crate::standby::Contact;
 use crate::step::{NamespaceSnapshot, Step};
 
 /// The paths and address pools of netd.
@@ -129,6 +130,7 @@ pub struct Netd<K> {
     pub(crate) peer_asked: tokio::sync::Notify,
     /// When the last exit notice of each task arrived.
     pub(crate) exit_notices: parking_lot::Mutex<BTreeMap<TaskId, Instant>>,
+    pub(crate) contact: Contact,
     /// See [`Self::lossy_peers`].
     pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -296,6 +298,7 @@ impl<K: Kernel> Netd<K> {
             exit_notices: parking_lot::Mutex::default(),
             asked_peers: parking_lot::Mutex::default(),
             peer_asked: tokio::sync::Notify::new(),
+            contact: Contact::default(),
             lossy: watch::Sender::default(),
         })
     }

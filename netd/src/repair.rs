@@ -69,6 +69,8 @@ pub(crate) struct Checks {
     pending: BTreeSet<Ns>,
     /// Namespaces whose desired state changed since their last check, so a difference in their links is no damage.
     outdated: BTreeSet<Ns>,
+    /// Networks with entries that the standby process has learned. They are outdated once the view is current.
+    learned: BTreeSet<Ns>,
     /// The namespace that was last checked in turn.
     cursor: Option<Ns>,
     /// The repairs of the node's rules and sysctls that have not succeeded yet.
@@ -200,6 +202,10 @@ impl<K: Kernel> Netd<K> {
             != limits.keep_main_routes
         {
             inner.checks.expect_changes(std::iter::empty());
+        }
+        if self.contact.has_caught_up() {
+            let checks = &mut inner.checks;
+            checks.outdated.append(&mut checks.learned);
         }
         let mut repairs = Pass::new(self, &mut inner, &current, &limits)
             .run(changes)

@@ -10,6 +10,7 @@
 //! - After 1 s without a heartbeat, or when its input closes, it gets each task's DNS sockets from the supervisor and
 //!   answers on them. It stops at the next heartbeat. The daemon and the standby process may read the same socket for a
 //!   moment; either gives a valid response.
+//! - Meanwhile, and while the daemon is cut off from the managers, it learns the addresses of new tasks from the tunnels.
 //! - It sends a beacon to four of up to 16 peers each second. While the daemon is silent, it sends to all, until a backend on
 //!   the node has exited. Peers report the beacons of a silent node, and the leader ends that node's grace after 3 s
 //!   without one.
@@ -20,7 +21,9 @@
 //! - Once its daemon is gone, it exits when the next standby process has started or no task runs. It also exits when
 //!   another daemon has accepted clients for 10 s, because an older release starts no standby process.
 
+mod contact;
 mod feed;
+mod learning;
 mod process;
 
 use std::os::fd::OwnedFd;
@@ -32,6 +35,7 @@ use skep_proto::ids::TaskId;
 
 use crate::dns::StoredDirectory;
 use crate::peers::beacon::Beacons;
+pub(crate) use contact::Contact;
 pub use feed::Feed;
 pub use process::run;
 
@@ -52,4 +56,7 @@ pub trait Supervisors: Send + Sync {
 enum Message {
     Names(StoredDirectory),
     Beacons(Beacons),
+    Tunnels(learning::Tunnels),
+    /// Whether the daemon has lost its contact with the managers.
+    CutOff(bool),
 }

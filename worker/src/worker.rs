@@ -171,6 +171,8 @@ impl Worker {
         let exec = Arc::new(off_runtime(move || open_exec(&parts.0, parts.1, parts.2)).await?);
         let claim = network.claim(config.dial.clone(), seen.clone());
         let netd = network.open(&config.exec_root).await?;
+        // The stored view may be old.
+        netd.expect_views_for(Duration::ZERO);
         let outbox = disk_maintenance::outbox(&config).await;
         outbox.volumes(config.volumes.names()?);
         let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());

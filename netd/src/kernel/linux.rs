@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 use super::contacts::{self, ContactWatcher};
 use super::describe::describe;
 use super::handle::{LastDevice, NetlinkHandle, other_step};
+use super::tunnel_tap::{self, TunnelTap};
 use super::watch::{self, Watcher};
 use super::{
     Changes, Contacts, Kernel, KernelError, conntrack, contacted, gro, link, neighbour, netns,
@@ -86,6 +87,19 @@ impl LinuxKernel {
     /// Stops keeping a namespace alive, in a process that is not told when it is removed.
     pub(crate) fn close_handle(&self, ns: &Ns) {
         self.handles().remove(ns);
+    }
+
+    pub(crate) async fn tunnel_tap(
+        &self,
+        underlay: &Ns,
+        port: u16,
+        is_ipv6: bool,
+    ) -> io::Result<TunnelTap> {
+        let ns = match underlay {
+            Ns::Host => Arc::clone(&self.host),
+            Ns::Named(_) => Arc::new(netns::open(&self.path_of(underlay))?),
+        };
+        TunnelTap::new(netns::inside(ns, move || tunnel_tap::open(port, is_ipv6)).await?)
     }
 
     fn handle(&self, ns: &Ns) -> Result<Arc<NetlinkHandle>, KernelError> {

@@ -1,4 +1,4 @@
-//! FDB and ARP entries. They are static and computed from the view, never learned.
+//! FDB and ARP entries. They are static: the kernel learns none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -29,7 +29,8 @@ impl<K: Kernel> Netd<K> {
     ) -> Result<bool, KernelError> {
         self.kernel.run(ns, plan::network_settings()).await?;
         let seen = self.kernel.look(ns).await?;
-        let steps = plan::network_steps(goal, &seen);
+        let learned = self.contact.is_lost().then(|| goal.with_learned(&seen));
+        let steps = plan::network_steps(learned.as_ref().unwrap_or(goal), &seen);
         match self.kernel.run(ns, steps).await {
             Err(error) if error.is_exists() => {
                 if !self.clear_tunnel(ns, goal.tunnel).await? {

@@ -258,3 +258,33 @@ fn the_egress_subnet_avoids_node_routes() {
     check("10.213.7.0/24", Some(1));
     check("10.0.0.0/8", None);
 }
+
+#[test]
+fn learned_entries_stay_while_missing_ones_are_repaired() {
+    let view = view();
+    let goal = network_goal(&view, &view.networks[0], ME).unwrap();
+    let programmed = |goal| {
+        after(
+            network_steps(goal, &NamespaceSnapshot::default()),
+            NamespaceSnapshot::default(),
+        )
+    };
+    let mut learned = goal.clone();
+    learned.forwarding.clear();
+    for host in [4, 9] {
+        let address = Ipv4Addr::new(10, 0, 1, host);
+        learned.far(address, Mac::of_address(address), &view.nodes[0]);
+    }
+
+    let mut seen = programmed(&learned);
+    assert_eq!(network_steps(&goal.with_learned(&seen), &seen), []);
+    let lost = seen.neighbours.pop_first().unwrap();
+    assert_eq!(
+        network_steps(&goal.with_learned(&seen), &seen),
+        [Step::PutNeighbour(lost)]
+    );
+    assert_eq!(
+        after(network_steps(&goal, &seen), seen).forwarding,
+        programmed(&goal).forwarding
+    );
+}

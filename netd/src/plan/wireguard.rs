@@ -38,6 +38,13 @@ fn source_address(number: u16, slot: KeySlot) -> Ipv4Addr {
     Ipv4Addr::new(10, if slot == KeySlot::First { 1 } else { 2 }, high, low)
 }
 
+/// Whether the node with this number sends its VXLAN packets from `address`.
+pub(crate) fn is_source_of(number: u16, address: IpAddr) -> bool {
+    KeySlot::ALL
+        .into_iter()
+        .any(|slot| address == source_address(number, slot))
+}
+
 /// Returns the sysctls of the namespace.
 #[must_use]
 pub fn settings() -> Vec<Step> {

@@ -258,7 +258,14 @@ impl<'a, K: Kernel> Pass<'a, K> {
             self.netd.kernel.run(ns, vec![Step::Rules(whole)]).await?;
             self.note_rules(ns);
         }
-        let steps = plan::network_steps(&goal, self.look(ns).await?);
+
+        let contact = self.netd.contact.clone();
+        let seen = self.look(ns).await?;
+        let learned = (!contact.has_caught_up()).then(|| goal.with_learned(seen));
+        let steps = plan::network_steps(learned.as_ref().unwrap_or(&goal), seen);
+        if learned.is_some_and(|learned| learned != goal) {
+            self.inner.checks.learned.insert(ns.clone());
+        }
         self.correct(ns, steps).await
     }
 

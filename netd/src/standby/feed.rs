@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
-use super::Message;
+use super::learning::Tunnels;
+use super::{Contact, Message};
 use crate::dns::Directory;
 use crate::kernel::Kernel;
 use crate::peers::beacon::Beacons;
@@ -14,6 +15,9 @@ use crate::reconcile::{CurrentView, Netd};
 pub struct Feed {
     directory: watch::Receiver<Arc<Directory>>,
     view: watch::Receiver<Option<CurrentView>>,
+    contact: Contact,
+    /// What the process was last told.
+    is_cut_off: bool,
 }
 
 impl<K: Kernel> Netd<K> {
@@ -29,6 +33,8 @@ impl<K: Kernel> Netd<K> {
         let mut feed = Feed {
             directory: self.directory.subscribe(),
             view: self.view.subscribe(),
+            contact: self.contact.clone(),
+            is_cut_off: false,
         };
         feed.directory.mark_changed();
         feed.view.mark_changed();
@@ -51,6 +57,11 @@ impl Feed {
                 &current.view,
                 current.me,
             )));
+            messages.push(Message::Tunnels(Tunnels::of(&current.assigned, current.me)));
+        }
+        if self.is_cut_off != self.contact.is_lost() {
+            self.is_cut_off = !self.is_cut_off;
+            messages.push(Message::CutOff(self.is_cut_off));
         }
 
         let mut lines = Vec::new();

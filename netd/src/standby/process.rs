@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::{Message, Supervisors};
+use super::{Message, Supervisors, learning};
 use crate::container::record::{self, Record};
 use crate::dns::{self, Directory, Forwarder, Upstream};
 use crate::kernel::{Kernel, LinuxKernel};
@@ -68,13 +68,7 @@ pub async fn run(
         records: config.records,
         directory: watch::Sender::default(),
     });
-    // `tokio::io::stdin` would wake a second thread for each heartbeat.
-    let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?);
-    let input: Box<dyn AsyncRead + Send + Unpin> = match input {
-        Ok(pipe) => Box::new(pipe),
-        Err(_) => Box::new(tokio::io::stdin()),
-    };
-    let mut lines = BufReader::new(input).lines();
+    let mut lines = BufReader::new(input()?).lines();
     let mut ticks = interval(beacon::INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
@@ -82,7 +76,12 @@ pub async fn run(
     let mut sent_at = Instant::now();
     let mut takeover: Option<Takeover> = None;
     let (mut takeover_at, mut has_daemon) = (Instant::now() + TAKEOVER_AFTER, true);
+    let mut tunnels = Arc::default();
+    let mut is_cut_off = false;
+    let mut learners: Option<JoinSet<()>> = None;
     loop {
+        learners = (is_cut_off || takeover.is_some())
+            .then(|| learners.unwrap_or_else(|| learning::start(&node.kernel, &tunnels)));
         tokio::select! {
             biased;
             line = lines.next_line(), if has_daemon => {
@@ -97,6 +96,8 @@ pub async fn run(
                 match serde_json::from_str(&line) {
                     Ok(Message::Names(names)) => drop(node.directory.send_replace(Arc::new(names.into()))),
                     Ok(Message::Beacons(beacons)) => sender.set(beacons),
+                    Ok(Message::Tunnels(new)) => (tunnels, learners) = (Arc::new(new), None),
+                    Ok(Message::CutOff(new)) => is_cut_off = new,
                     // A heartbeat, or a line that a dying daemon did not finish.
                     Err(_) => {}
                 }
@@ -126,6 +127,15 @@ pub async fn run(
         takeover.end().await;
     }
     Ok(())
+}
+
+/// `tokio::io::stdin` would wake a second thread for each heartbeat.
+fn input() -> io::Result<Box<dyn AsyncRead + Send + Unpin>> {
+    let input = pipe::Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?);
+    Ok(match input {
+        Ok(pipe) => Box::new(pipe),
+        Err(_) => Box::new(tokio::io::stdin()),
+    })
 }
 
 /// The work of this process while the daemon is silent.

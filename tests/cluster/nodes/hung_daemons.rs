@@ -217,3 +217,59 @@ fn the_tasks_of_a_silent_daemon_resolve_names_and_are_replaced_once_one_exits() 
     );
     cluster.until("the standby process has exited", || standbys() == "0");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_task_on_a_node_that_gets_no_views_replies_to_new_tasks() {
+    let cluster = Cluster::alone(SKEP, 1, 1);
+    cluster.skep_ok("node-1", "network create back");
+    for (name, host) in [("db", "node-2"), ("web", "node-1")] {
+        let options =
+            format!("--update-monitor 1ms --lost-after 10m --constraint node.hostname=={host}");
+        cluster.skep_ok(
+            "node-1",
+            &format!("service create --name {name} {options} --network back skep/hello"),
+        );
+    }
+    let busybox = skep_harness::packages::tree(&["busybox-static"]).join("bin/busybox");
+    let new_task_is_served = || {
+        cluster.skep_ok(
+            "node-1",
+            "service update --force --update-order start-first web",
+        );
+        let pid = cluster.running("node-1", "web").remove(0)["pid"].clone();
+        let inside = format!("nsenter -t {pid} -n timeout 5 {}", busybox.display());
+        let address = format!(
+            "{inside} nslookup -type=a db. 127.0.0.11 | awk '/^Address: 10/ {{ print $2 }}'"
+        );
+        cluster.shell("node-1", &format!("{inside} wget -qO- http://$({address})"));
+    };
+    let entries = || {
+        let count = "for ns in $(awk '/netns.net-/ { print $2 }' /proc/mounts | sort -u); do nsenter --net=$ns cat /proc/net/arp; done | grep -c vxlan";
+        cluster.shell("node-2", count).trim().to_owned()
+    };
+    new_task_is_served();
+
+    cluster.signal("node-2", "STOP");
+    cluster.until("the node is down", || cluster.ready() == 1);
+    new_task_is_served();
+
+    cluster.shell(
+        "node-2",
+        "nft 'add table inet fault; add chain inet fault wall { type filter hook output priority -400; }; \
+         add rule inet fault wall tcp dport 2377 drop'",
+    );
+    cluster.signal("node-2", "CONT");
+    new_task_is_served();
+
+    cluster.lab.kill_daemon("node-2").unwrap();
+    new_task_is_served();
+    let learned = entries();
+    cluster.start("node-2");
+    skep_harness::cluster::pause(std::time::Duration::from_secs(3));
+    assert_eq!(entries(), learned);
+    new_task_is_served();
+
+    cluster.shell("node-2", "nft delete table inet fault");
+    cluster.until("the ended tasks are forgotten", || entries() == "1");
+}

@@ -163,6 +163,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
             }
             let end = self.one(search.order(&self.managers), search.leader).await;
             self.connected.send_replace(None);
+            self.agent.tools.netd.expect_views_for(Duration::ZERO);
             let known = search.leader;
             search.record(end, &self.managers);
             match end {
@@ -322,6 +323,8 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
             .await
             .map_err(|_| SessionError::Silent)??;
         self.outbox.begin(images);
+        // Until the first response to a heartbeat, which an older leader never sends.
+        self.agent.tools.netd.expect_views_for(Duration::MAX);
         Ok(opened)
     }
 
@@ -366,6 +369,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     let message = message?.ok_or(SessionError::Closed)?;
                     if let Some(successor::manager_message::Message::BeatAck(ack)) = &message.message {
                         acks.send_replace(());
+                        self.agent.tools.netd.expect_views_for(heartbeat * 2);
                         self.report_silent_nodes(sender, &ack.silent_nodes)?;
                         asked.clone_from(&ack.silent_nodes);
                         probed_at = tokio::time::Instant::now() + PROBE_DELAY;
