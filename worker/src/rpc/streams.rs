@@ -20,6 +20,7 @@ mod lookup;
 mod probes;
 mod processes;
 mod response;
+mod served;
 mod standalone;
 mod stats;
 mod tasks;
@@ -33,10 +34,9 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::info::ClusterInfo;
 use crate::containers::table::Containers;
-use crate::standalone::{Found, Standalone, TaskSources};
+use crate::standalone::{Standalone, TaskSources};
 pub(crate) use details::Sources;
 pub(crate) use diagnosis::Diagnosis;
-use logs::LogFile;
 use lookup::Lookup;
 use response::ResponseStream;
 use skep_runtime::runtime::Container;
@@ -140,34 +140,6 @@ impl StreamServer {
         let remote = || Status::not_found("standalone containers are served only on their node");
         self.containers.standalone.as_ref().ok_or_else(remote)
     }
-
-    async fn act_on(
-        &self,
-        reference: &str,
-        what: &v1::container_act_request::What,
-    ) -> Result<(), Status> {
-        use v1::container_act_request::What::{Pause, Signal};
-        let entry = match self.containers.find(reference)? {
-            Found::Task(container) => {
-                let done = list::act_on_task(&self.containers.tasks, &container, what).await;
-                return done.map_err(Status::failed_precondition);
-            }
-            Found::Standalone(entry) => entry,
-        };
-        let standalone = self.standalone()?;
-        if let &Signal(signal) = what {
-            let sent = standalone
-                .perform(move |engine| async move { engine.signal(&entry, signal).await });
-            return Ok(sent.await?);
-        }
-        // A commit has paused it for its turn.
-        let _turn = entry.turn().await;
-        let done = list::act(&self.find(reference)?, what).await;
-        done.map_err(Status::failed_precondition)?;
-        let is_pause = matches!(what, Pause(_));
-        standalone.publish(&entry, if is_pause { "pause" } else { "unpause" });
-        Ok(())
-    }
 }
 
 #[tonic::async_trait]
@@ -217,22 +189,8 @@ impl v1::containers_server::Containers for StreamServer {
         request: Request<v1::InspectContainerRequest>,
     ) -> Result<Response<v1::InspectContainerAnswer>, Status> {
         self.admit(&request)?;
-        let found = self.containers.find(&request.get_ref().reference)?;
-        let mut details = match &found {
-            Found::Task(container) => list::inspect(container, self.sources()?).await,
-            Found::Standalone(entry) => describe::inspect(self.standalone()?, entry),
-        };
-        if let Some((standalone, shown)) = self
-            .containers
-            .standalone
-            .as_ref()
-            .zip(details.container.as_mut())
-        {
-            describe::add_overrides(standalone, shown);
-        }
-        if engine_api::is_caller(&request) {
-            describe::add_image_settings(self.standalone()?, &found, &mut details);
-        }
+        let container = self.served(&request.get_ref().reference)?;
+        let details = container.inspect(engine_api::is_caller(&request)).await?;
         Ok(Response::new(details))
     }
 
@@ -242,12 +200,7 @@ impl v1::containers_server::Containers for StreamServer {
     ) -> Result<Response<ResponseStream<v1::ContainerLogs>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
-        let log = match self.containers.find(&message.reference)? {
-            Found::Task(container) => LogFile::of_task(container)?,
-            Found::Standalone(entry) => {
-                LogFile::of_standalone(&entry, self.standalone()?.config().log_path(entry.id))?
-            }
-        };
+        let log = self.served(&message.reference)?.log()?;
         let range = message.range.unwrap_or_default();
         Ok(Response::new(logs::send(&self.readers, log, &range)?))
     }
@@ -330,7 +283,7 @@ impl v1::containers_server::Containers for StreamServer {
         let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
         let mut response = v1::ContainerActAnswer::default();
         for reference in message.references {
-            let done = self.act_on(&reference, &what).await;
+            let done = async { self.served(&reference)?.act(&what).await }.await;
             match done.map_err(|status| status.message().to_owned()) {
                 Ok(()) => response.done.push(reference),
                 Err(reason) => response.failed.push(format!("{reference}: {reason}")),
