@@ -86,6 +86,10 @@ impl ImageResolver for Resolver {
         }
         .boxed()
     }
+
+    fn clear_cache(&self) {
+        self.confirmed.lock().clear();
+    }
 }
 
 /// Returns whether an error means that no reachable registry has the image. Docker Hub also denies anonymous access to

@@ -92,6 +92,9 @@ pub trait ImageResolver: Send + Sync + 'static {
         image: &'a str,
         auth: Option<&'a RegistryAuth>,
     ) -> BoxFuture<'a, Result<ResolvedImage, Unresolved>>;
+
+    /// Forgets the responses that it has cached, so that the next queries reach the registries.
+    fn clear_cache(&self) {}
 }
 
 /// A resolver that queries no registry: only images loaded into the cluster are known.
@@ -292,8 +295,13 @@ impl Control {
         Ok(resolution)
     }
 
-    /// Returns the services whose failover relies on a registry that does not give them their image now.
-    pub(super) async fn unavailable_at_registry(&self, state: &State) -> Vec<ServiceId> {
+    /// Returns the services whose failover relies on a registry that does not give them their image now, with its error.
+    pub(super) async fn unavailable_at_registry(
+        &self,
+        state: &State,
+    ) -> Vec<(ServiceId, Unresolved)> {
+        self.resolver.clear_cache();
+        let control = &self.resolving_once();
         let mut checks = Vec::new();
         for service in state.services().filter(|service| service.removed.is_none()) {
             let container = &service.spec.task.container;
@@ -312,10 +320,7 @@ impl Control {
                 ..ImageOptions::default()
             };
             checks.push(async move {
-                self.ask(&image, &options, true)
-                    .await
-                    .is_err()
-                    .then_some(service.id)
+                Some((service.id, control.ask(&image, &options, true).await.err()?))
             });
         }
         join_all(checks).await.into_iter().flatten().collect()

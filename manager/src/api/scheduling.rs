@@ -16,7 +16,7 @@ use skep_proto::wire::v2::scheduling_server::Scheduling;
 use skep_proto::wire::{self, WireId, v2};
 use tonic::{Request, Response, Status};
 
-use super::{Control, retry_on_conflict, services};
+use super::{Control, Unresolved, retry_on_conflict, services};
 use crate::cron;
 use crate::drills::displacement_refusals;
 use crate::images::placement::for_failover;
@@ -129,7 +129,15 @@ impl Scheduling for Control {
             let found = found.map_err(|error| {
                 Status::internal(format!("cannot predict the loss of {name}: {error}"))
             })?;
-            let refusals = displacement_refusals(&state, &lost, &found.displaced);
+            let mut refusals = displacement_refusals(&state, &lost, &found.displaced);
+            refusals.extend(BTreeSet::from_iter(unavailable.iter().filter_map(
+                |(id, error)| {
+                    let image = &state.service(*id)?.spec.task.container.image.name;
+                    images
+                        .contains(image)
+                        .then(|| format!("cannot pull {image}: {error}"))
+                },
+            )));
             let is_whole =
                 found.unplaced.is_empty() && found.volumes.is_empty() && images.is_empty();
             losses.push(message!(v2::PredictedLoss {
@@ -156,7 +164,7 @@ fn lost_images(
     state: &State,
     seen: &Liveness,
     lost: &BTreeSet<NodeId>,
-    unavailable: &[ServiceId],
+    unavailable: &[(ServiceId, Unresolved)],
 ) -> BTreeSet<String> {
     let is_lost = |digest: Digest| {
         let mut holders = seen
@@ -174,7 +182,7 @@ fn lost_images(
 
     let pulling = unavailable
         .iter()
-        .filter_map(|id| state.service(*id))
+        .filter_map(|(id, _)| state.service(*id))
         .filter(|service| {
             let container = &service.spec.task.container;
             let moves = state.tasks_of(service.id).any(|task| {

@@ -271,7 +271,7 @@ fn a_capacity_drill_asks_the_registry_that_a_failover_relies_on() {
         cluster
             .skep_output("node-1", "drill capacity")
             .out
-            .contains("outside:5000/app:1")
+            .contains("cannot pull outside:5000/app:1")
     };
 
     for flag in ["--spare-image=none", "--pull=always"] {
@@ -288,8 +288,7 @@ fn a_capacity_drill_asks_the_registry_that_a_failover_relies_on() {
         );
         cluster.until("the image can be had", || !names_image());
         registry.stop();
-        // The leader remembers for a moment that it has just resolved the tag.
-        cluster.until("the drill names the image", names_image);
+        assert!(names_image(), "{flag}");
         cluster.skep("node-1", &["service", "rm", "app"]);
     }
 }
