@@ -23,7 +23,7 @@ use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volumes::{self, Placement};
-use super::{bind_mounts, predecessors, preempt, update, volume_move};
+use super::{bind_mounts, predecessors, preempt, silent_peers, update, volume_move};
 use crate::state::{Change, FAILURES_KEPT, Load, State, slot_volumes};
 
 /// How long a service's failures on a node count against it.
@@ -237,6 +237,7 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
     let leaving = replaced_soon(&draft.state, service.id);
     let rules = Rules::of(&draft.state, service);
     let (mut found, mut turned_away) = candidates(draft, (service, spec), &rules, &leaving);
+    let avoided = silent_peers::avoided(&draft.state, service);
     let mut reason = None;
     for id in tasks {
         if draft.full_for(*id) {
@@ -248,7 +249,10 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
         let fits = |node: &Node| filter::occupied(&draft.state, service, spec, node);
         match next_node(
             &draft.state,
-            (&task, &rejected_by(&draft.state, &task, draft.now)),
+            (
+                &task,
+                &(&rejected_by(&draft.state, &task, draft.now) | &avoided),
+            ),
             (fits, &rules),
             &mut found,
             &mut turned_away,

@@ -1,31 +1,103 @@
-//! Warns of the services that new tasks cannot reach. A node whose daemon is silent does not learn where to reply. Pure.
+//! Finds the nodes from which a new task could not reach the tasks of a silent node. Pure.
+//!
+//! A node that gets no views learns new addresses from its tunnels, but accepts packets only from the nodes of its last view.
 
 use std::collections::BTreeSet;
 
+use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::level::ClusterFeature;
+use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
+use skep_proto::task::Task;
+use skep_proto::time::ClusterTime;
 
 use crate::state::{Serving, State};
 
-pub(crate) fn warning(state: &State, service: &Service) -> Option<String> {
-    state.serving_nodes().next()?;
-    let is_silent = |peer: &Service| {
+/// Whether `node` may be missing from a view of `network` that was sent at `time`.
+fn may_be_unknown(state: &State, node: &Node, network: NetworkId, time: ClusterTime) -> bool {
+    let Some(spec) = state.network(network).map(|network| &network.spec) else {
+        return false;
+    };
+    let has_all_nodes =
+        state.encryption().stage.has_full_mesh() || state.uses_ingress() && !spec.encrypted;
+    if spec.ingress || has_all_nodes && node.status.since <= time {
+        return false;
+    }
+
+    // A task that has ended has lost its attachments.
+    !state.tasks_on(node.id).any(|task| {
+        let times = state.times(task.id);
+        times.running.is_some_and(|at| at <= time)
+            && times.ended.is_none_or(|at| at > time)
+            && networks(state, task).any(|used| used == network)
+    })
+}
+
+fn networks<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = NetworkId> + use<'a> {
+    let spec = state.template(task.service, task.template);
+    spec.into_iter()
+        .flat_map(|spec| &spec.networks)
+        .map(|used| used.network)
+}
+
+/// Returns the services other than `client` that have backends on `network` only on silent nodes, with the start of the silence.
+fn silent_services<'a>(
+    state: &'a State,
+    client: &Service,
+    network: NetworkId,
+) -> Vec<(&'a str, ClusterTime)> {
+    let peers = state
+        .services_on(network)
+        .filter(|peer| peer.id != client.id && !peer.spec.mode.is_job());
+    let silent = peers.filter_map(|peer| {
         let backends = state
             .tasks_of(peer.id)
             .filter(|task| state.serving(task) != Serving::No);
-        let mut nodes = backends.filter_map(|task| task.node).peekable();
-        nodes.peek().is_some() && nodes.all(|node| state.serving_since(node).is_some())
-    };
-    let networks = service.spec.task.networks.iter();
-    let names: BTreeSet<&str> = networks
-        .flat_map(|used| state.services_on(used.network))
-        .filter(|peer| peer.id != service.id && !peer.spec.mode.is_job() && is_silent(peer))
-        .map(|peer| peer.spec.name.as_str())
-        .collect();
+        let times: Option<Vec<_>> = backends
+            .map(|task| state.serving_since(task.node?))
+            .collect();
+        Some((peer.spec.name.as_str(), times?.into_iter().min()?))
+    });
+    silent.collect()
+}
 
+/// Returns each node on which a task of `service` may not reach another service, with the name of that service.
+fn blocked<'a>(state: &'a State, service: &Service) -> Vec<(NodeId, &'a str)> {
+    let mut found = Vec::new();
+    if state.serving_nodes().next().is_none() {
+        return found;
+    }
+
+    // The nodes of earlier releases learn nothing.
+    let learns = state.supports(ClusterFeature::Conditions);
+    for used in &service.spec.task.networks {
+        for (name, since) in silent_services(state, service, used.network) {
+            let up = state
+                .nodes()
+                .filter(|node| node.status.state == NodeState::Up);
+            let unknown =
+                up.filter(|node| !learns || may_be_unknown(state, node, used.network, since));
+            found.extend(unknown.map(|node| (node.id, name)));
+        }
+    }
+    found
+}
+
+/// Returns the nodes that take a task of `service` only if no other fits.
+pub(super) fn avoided(state: &State, service: &Service) -> BTreeSet<NodeId> {
+    blocked(state, service)
+        .into_iter()
+        .map(|(node, _)| node)
+        .collect()
+}
+
+pub(crate) fn warning(state: &State, service: &Service) -> Option<String> {
+    let (nodes, names): (BTreeSet<_>, BTreeSet<_>) = blocked(state, service).into_iter().unzip();
     names.first()?;
     Some(format!(
-        "new tasks of {} cannot reach {} until the daemon there responds again; see: skep status",
+        "new tasks of {} on {} may not reach {} until its node responds again; see: skep status",
         service.spec.name,
+        Vec::from_iter(nodes.into_iter().map(|node| state.host(node))).join(", "),
         Vec::from_iter(names).join(", ")
     ))
 }

@@ -9,13 +9,15 @@ use skep_proto::time::ClusterTime;
 use super::kind;
 use super::report::{Report, Subject};
 use super::services::task_name;
-use super::slots::SlotTasks;
+use super::slots::{PLAN_GRACE, SlotTasks, lacks_paths};
 use crate::plan::stop::Conditions;
 use crate::plan::{attempt, why};
-use crate::state::{Cause, Serving, State};
+use crate::state::{Cause, Impairment, Serving, State};
 
 /// Longer than a restart with the default delay. With the time to notice a lost node, it stays below 15 s.
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
+/// A path that does not return with its node is a lasting impairment by then.
+const RETURN_TIME: Duration = Duration::from_secs(11);
 /// A task in a crash loop that has run for this long serves again.
 const SERVES_AFTER: Duration = Duration::from_secs(10);
 
@@ -36,17 +38,26 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotT
     let state = report.state;
     let mut impaired = None;
     for task in state.tasks_of(service.id) {
-        match state.serving(task) {
-            Serving::Yes => return,
-            Serving::Impaired(impairment) => impaired = Some((task, impairment)),
-            Serving::No => {}
+        let serving = state.serving(task);
+        if serving == Serving::No {
+            continue;
         }
+        let impairment = match (serving, incomplete_return(report, task)) {
+            (Serving::Impaired(impairment), None) => impairment,
+            (Serving::Impaired(impairment), _) if is_listed(report, impairment) => impairment,
+            (_, Some(since)) => Impairment {
+                cause: Cause::Returning,
+                since,
+            },
+            (_, None) => return,
+        };
+        impaired = Some((task, impairment));
     }
     let Some((task, impairment)) = impaired else {
         return outage(report, service, slots);
     };
 
-    if impairment.cause == Cause::Unsteady || report.has_come(impairment.lasting_at()) {
+    if is_listed(report, impairment) {
         let host = task.node.map(|node| state.host(node)).unwrap_or_default();
         let cause = format!(
             "requests may fail: {} {}",
@@ -65,6 +76,29 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotT
                 "",
             );
     }
+}
+
+fn is_listed(report: &mut Report<'_>, impairment: Impairment) -> bool {
+    matches!(impairment.cause, Cause::Unsteady | Cause::Returning)
+        || report.has_come(impairment.lasting_at())
+}
+
+/// Returns when the node of a task came back, if its daemon or its paths have yet to follow. A link that works for a
+/// moment does not end an outage.
+fn incomplete_return(report: &mut Report<'_>, task: &Task) -> Option<ClusterTime> {
+    let state = report.state;
+    let node = state
+        .node(task.node?)
+        .filter(|_| !task.attachments.is_empty())?;
+    let changed = node.status.since;
+    let returned = if state.is_down(node.id) {
+        state
+            .serving_since(node.id)
+            .filter(|since| *since > changed.after(PLAN_GRACE))?
+    } else {
+        lacks_paths(state, node).then_some(changed)?
+    };
+    (!report.has_come(returned.after(RETURN_TIME))).then_some(returned)
 }
 
 /// Reports a service that has served, and has no task that does now.

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -174,16 +175,14 @@ impl<'a> SlotTasks<'a> {
         Some((since, lifetime.saturating_mul(2).max(STEADY_AFTER)))
     }
 
-    /// Returns when the node of the task that `current` replaces went down, if it still is.
-    fn lost_since(&self, state: &State, current: &Task) -> Option<ClusterTime> {
+    /// Returns the node of the task that `current` replaces, if it is down.
+    fn lost_node(&self, state: &'a State, current: &Task) -> Option<&'a Node> {
         let earlier = state
             .tasks_in(current.service, self.slot)
             .filter(|task| task.id != current.id);
         let previous = earlier.max_by_key(|task| task.created)?;
         let node = state.node(previous.node?)?;
-        state
-            .is_down(node.id)
-            .then(|| node.status.since.min(current.created))
+        state.is_down(node.id).then_some(node.as_ref())
     }
 
     /// Returns since when the slot has lacked a running task, once that is more than the normal course of a start.
@@ -204,12 +203,15 @@ impl<'a> SlotTasks<'a> {
         } else if let Some(exited) = state.unreported_exit(current) {
             (exited, PLAN_GRACE)
         } else if let Some(node) = node.filter(|node| state.is_down(node.id)) {
-            (node.status.since, PLAN_GRACE)
+            (node.status.since, loss_grace(state, node))
         } else if node.is_none() && !current.status.error.is_empty() && !is_changing {
-            (
-                self.lost_since(state, current).unwrap_or(current.created),
-                PLAN_GRACE,
-            )
+            self.lost_node(state, current)
+                .map_or((current.created, PLAN_GRACE), |node| {
+                    (
+                        node.status.since.min(current.created),
+                        loss_grace(state, node),
+                    )
+                })
         } else {
             // A delay after a run that succeeded is the pause of periodic work.
             let has_failed = self
@@ -222,6 +224,24 @@ impl<'a> SlotTasks<'a> {
             )
         };
         report.has_come(since.after(grace)).then_some(since)
+    }
+}
+
+/// Whether a node last said that it cannot reach a peer that is up.
+pub(super) fn lacks_paths(state: &State, node: &Node) -> bool {
+    let mut peers = node.description.network.unreachable.iter();
+    peers.any(|peer| state.node(*peer).is_some() && !state.is_down(*peer))
+}
+
+/// The services of a node that had a problem before it went down stay listed without a gap.
+fn loss_grace(state: &State, node: &Node) -> Duration {
+    let is_unsteady = state
+        .condition(node.id)
+        .is_some_and(|condition| condition.unsteady.is_some());
+    if is_unsteady || lacks_paths(state, node) {
+        Duration::ZERO
+    } else {
+        PLAN_GRACE
     }
 }
 

@@ -83,7 +83,7 @@ pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
 pub use serving::NodeCondition;
-pub(crate) use serving::{Cause, Serving};
+pub(crate) use serving::{Cause, Impairment, Serving};
 pub use stacks::StackChange;
 use tasks::{TaskEntry, TaskKey};
 pub use turns::Turn;

@@ -29,7 +29,7 @@ pub struct NodeCondition {
     pub(crate) unsteady: Option<ClusterTime>,
     /// The tasks whose exit its silent daemon has not reported.
     pub(crate) exited: BTreeMap<TaskId, ClusterTime>,
-    /// The tasks that still route to a backend that is gone, or cannot reply to a new one.
+    /// The tasks that still route to a backend that is gone, or do not know a new one.
     pub(crate) outdated: BTreeMap<TaskId, ClusterTime>,
     /// The tasks that stop once a replacement runs on another node.
     pub(crate) moving: BTreeSet<TaskId>,
@@ -59,6 +59,8 @@ pub(crate) enum Cause {
     Outdated,
     Separated,
     Unsteady,
+    /// Only the list of problems has this one. It changes neither routing nor placement.
+    Returning,
 }
 
 impl Serving {
@@ -97,6 +99,7 @@ impl Impairment {
             }
             Cause::Separated => "whose containers another node cannot reach",
             Cause::Unsteady => "which keeps going down",
+            Cause::Returning => "which was down and is not fully back",
         };
         format!("runs on {host}, {fault}")
     }

@@ -121,7 +121,7 @@ impl Memory {
                     .task(*task)
                     .is_none_or(|task| state.serving(task) == Serving::No)
             });
-            // The node has no forwarding entry for a new task, so its replies do not get there.
+            // The node does not route to a new task, and may not accept packets from the node of that task.
             let mut new = BTreeSet::from_iter(backends(state, network, u64::MAX));
             for backend in known.iter() {
                 new.remove(backend);

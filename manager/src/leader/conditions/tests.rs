@@ -434,6 +434,54 @@ fn a_service_on_a_silent_node_is_impaired_once_a_possible_client_starts() {
     create(&mut world, "api", |_| {});
     assert!(world.names().contains(&"service-impaired"));
     let warning = |name| plan::silent_peers::warning(&world.state, &world.service(name));
-    assert!(warning("api").unwrap().contains("cannot reach web"));
+    assert!(
+        warning("api")
+            .unwrap()
+            .contains("on node-2, node-3 may not reach web")
+    );
     assert_eq!(warning("web"), None);
+}
+
+#[test]
+fn new_tasks_go_to_the_nodes_that_a_silent_peer_knows() {
+    let mut world = World::new();
+    create(&mut world, "db", |spec| pin(spec, "node-1"));
+    create(&mut world, "web", |_| {});
+    freeze(&mut world);
+
+    world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 3 });
+    world.run(10);
+    assert_eq!(backends(&world), [2, 2, 2]);
+}
+
+#[test]
+fn a_service_stays_listed_while_its_node_returns_for_a_moment() {
+    let mut world = with_web(|spec| {
+        pin(spec, "node-1");
+        spec.lost_after = Some(Duration::from_secs(600));
+    });
+    let set_unreachable = |world: &mut World, peers: &[NodeId]| {
+        world.edit_node(1, |node| {
+            node.description.network.unreachable = peers.to_vec()
+        });
+    };
+    world.turn(1, NodeState::Down);
+    world.run(20);
+
+    for (state, problem) in [
+        (NodeState::Up, "service-impaired"),
+        (NodeState::Down, "replicas-missing"),
+    ] {
+        world.turn(1, state);
+        set_unreachable(&mut world, &[NodeId::new(2)]);
+        for _ in 0..6 {
+            world.tick();
+            assert!(world.names().contains(&problem), "{:?}", world.names());
+        }
+    }
+
+    world.turn(1, NodeState::Up);
+    set_unreachable(&mut world, &[]);
+    world.run(31);
+    assert!(world.names().is_empty());
 }
