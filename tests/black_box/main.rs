@@ -1,6 +1,7 @@
 //! Runs pairs of a fault and an operation on real daemons, and judges them only by what clients and commands see.
 //!
-//! `SKEP_PAIRS` selects pairs, as in `power-loss/*,*/drain`. `SKEP_SEED` sets the seed.
+//! `SKEP_PAIRS` selects pairs, as in `power-loss/*,*/drain`. `SKEP_SEED` sets the seed. `SKEP_SHARE` is any number,
+//! and selects about three of all pairs.
 
 #![expect(
     clippy::unwrap_used,
@@ -39,6 +40,8 @@ const WATCHED_FOR: Duration = invariants::LONGEST_OUTAGE.saturating_add(Duration
 const LATEST_START_MS: u64 = 8000;
 /// `SKEP_LABS` limits how many of them have a lab at once.
 const THREADS: usize = 8;
+/// A prime, so that the pairs of a share differ in both parts.
+const SHARES: usize = 47;
 
 #[derive(Clone, Copy)]
 struct Pair {
@@ -143,7 +146,9 @@ fn clients_and_commands_agree_under_each_fault_and_operation() {
     }
 
     let is_selected = |pair: &Pair| patterns.split(',').any(|pattern| pair.matches(pattern));
-    let queue = Mutex::new(Pair::all().filter(is_selected));
+    let share = std::env::var("SKEP_SHARE").map(|text| text.parse::<usize>().unwrap());
+    let (first, step) = share.map_or((0, 1), |share| (share % SHARES, SHARES));
+    let queue = Mutex::new(Pair::all().skip(first).step_by(step).filter(is_selected));
     let next = || queue.lock().next();
     let failed = Mutex::new(Vec::new());
     thread::scope(|scope| {
