@@ -119,7 +119,10 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
         }
         Some((since, _)) => since,
         None if has_deleted_predecessor(report, service, next) => next.created,
-        None => return,
+        None => match waited_since(state, service) {
+            Some(since) => since,
+            None => return,
+        },
     };
 
     if !report.has_critical_problem() && report.has_come(since.after(OUTAGE_GRACE)) {
@@ -132,6 +135,16 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
             .advise("for details", &format!("skep task why {name}"));
     }
     report.backdate(since);
+}
+
+/// Returns since when a service has waited for a node that is up now. Its problem lasts until a task serves.
+fn waited_since(state: &State, service: &Service) -> Option<ClusterTime> {
+    let waited = state.tasks_of(service.id).filter(|task| {
+        let node = task.node.and_then(|id| state.node(id));
+        task.desired < TaskState::Remove
+            && node.is_some_and(|node| !state.is_down(node.id) && node.status.since > task.created)
+    });
+    waited.map(|task| task.created).min()
 }
 
 /// With a task history limit of 0, only the age of a server's task shows that it is not the first of its service.

@@ -485,3 +485,18 @@ fn a_service_stays_listed_while_its_node_returns_for_a_moment() {
     world.run(31);
     assert!(world.names().is_empty());
 }
+
+#[test]
+fn a_service_that_has_waited_for_its_node_stays_listed_while_it_starts() {
+    let mut world = World::new();
+    world.turn(1, NodeState::Down);
+    let mut slow = spec("web", "slow");
+    pin(&mut slow, "node-1");
+    world.create(slow);
+    world.run(20);
+    assert!(world.names().contains(&"replicas-missing"));
+
+    world.turn(1, NodeState::Up);
+    world.run(3);
+    assert_eq!(world.names(), ["service-down"]);
+}
