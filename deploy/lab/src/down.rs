@@ -19,11 +19,16 @@ pub(crate) fn down(paths: &LabPaths) -> Result<(), LabError> {
             name: paths.name.clone(),
         });
     }
-    let _lock = paths.lock()?;
-    clear(paths)
+    let lock = paths.lock()?;
+    clear(paths)?;
+    drop(lock);
+
+    let _lock = paths.lock_root()?;
+    remove_roots(paths);
+    Ok(())
 }
 
-/// Like [`down`], for a caller that holds the lock.
+/// Removes a lab. The caller holds its lock.
 pub(crate) fn clear(paths: &LabPaths) -> Result<(), LabError> {
     // The recorded hierarchies, plus any mounted since.
     let mut hierarchies = paths
@@ -40,11 +45,13 @@ pub(crate) fn clear(paths: &LabPaths) -> Result<(), LabError> {
     }
     cgroups::clear(&hierarchies, &paths.name, None)?;
     remove(&paths.store)?;
-    remove(&paths.run)?;
-    // This fails while other labs use the root directories.
+    remove(&paths.run)
+}
+
+/// Removes the root directories unless other labs use them. The caller holds their lock.
+pub(crate) fn remove_roots(paths: &LabPaths) {
     let _ = fs::remove_dir(&paths.store_root);
     let _ = fs::remove_dir(&paths.run_root);
-    Ok(())
 }
 
 fn remove(path: &Path) -> Result<(), LabError> {

@@ -159,30 +159,42 @@ impl LabPaths {
         fs::rename(&next, self.run.join(RECORD)).map_err(act())
     }
 
-    /// Locks out other lab commands until the returned file is dropped. All labs of a root share the lock, because they
-    /// must not choose the same address range.
-    pub(crate) fn lock(&self) -> Result<File, LabError> {
-        let act = || LabError::io(format!("lock {}", self.run_root.display()));
-        let end = Instant::now() + LOCK_TIMEOUT;
-        while Instant::now() < end {
-            fs::create_dir_all(&self.run_root).map_err(act())?;
-            let file = match File::open(&self.run_root) {
-                Err(e) if e.kind() == io::ErrorKind::NotFound => continue,
-                opened => opened.map_err(act())?,
-            };
-            match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-                // A `down` may have removed the directory that we locked.
-                Ok(()) if is_at(&file, &self.run_root) => return Ok(file),
-                Ok(()) | Err(rustix::io::Errno::WOULDBLOCK) => procs::pause(),
-                Err(e) => return Err(act()(e.into())),
+    /// Locks out the other commands for this lab, if it exists, until the returned file is dropped.
+    pub(crate) fn lock(&self) -> Result<Option<File>, LabError> {
+        lock_directory(&self.run)
+    }
+
+    /// The same for all labs of a root, which must not choose the same address range. Take it before a lab's lock.
+    pub(crate) fn lock_root(&self) -> Result<File, LabError> {
+        loop {
+            let failed = LabError::io(format!("lock {}", self.run_root.display()));
+            fs::create_dir_all(&self.run_root).map_err(failed)?;
+            if let Some(file) = lock_directory(&self.run_root)? {
+                return Ok(file);
             }
         }
-        let path = self.run_root.display().to_string();
-        Err(LabError::Busy {
-            path,
-            seconds: LOCK_TIMEOUT.as_secs(),
-        })
     }
+}
+
+fn lock_directory(path: &Path) -> Result<Option<File>, LabError> {
+    let act = || LabError::io(format!("lock {}", path.display()));
+    let end = Instant::now() + LOCK_TIMEOUT;
+    while Instant::now() < end {
+        let file = match File::open(path) {
+            Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened.map_err(act())?,
+        };
+        match flock(&file, FlockOperation::NonBlockingLockExclusive) {
+            // A `down` may have removed the directory that we locked.
+            Ok(()) if is_at(&file, path) => return Ok(Some(file)),
+            Ok(()) | Err(rustix::io::Errno::WOULDBLOCK) => procs::pause(),
+            Err(e) => return Err(act()(e.into())),
+        }
+    }
+    Err(LabError::Busy {
+        path: path.display().to_string(),
+        seconds: LOCK_TIMEOUT.as_secs(),
+    })
 }
 
 fn is_at(file: &File, path: &Path) -> bool {
@@ -216,4 +228,26 @@ pub(crate) fn names(roots: &Roots) -> Result<Vec<String>, LabError> {
         .collect();
     names.sort();
     Ok(names)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lab_is_locked_apart_from_the_others() {
+        let dir = tempfile::tempdir().unwrap();
+        let roots = Roots {
+            run: dir.path().join("run"),
+            store: dir.path().join("store"),
+        };
+        let labs = ["one", "two"].map(|name| LabPaths::new(&roots, name).unwrap());
+        let mut locks = vec![labs[0].lock_root().unwrap()];
+        for lab in labs {
+            assert!(lab.lock().unwrap().is_none());
+            fs::create_dir(&lab.run).unwrap();
+            locks.extend(lab.lock().unwrap());
+            assert!(File::open(&lab.run).unwrap().try_lock().is_err());
+        }
+    }
 }

@@ -27,13 +27,16 @@ pub(crate) fn up(options: &LabOptions) -> Result<LabPaths, LabError> {
     options.check()?;
     check_machine()?;
     let paths = LabPaths::new(&options.roots, &options.name)?;
-    let _lock = paths.lock()?;
+    let _root_lock = paths.lock_root()?;
+    // A `down` may be under way.
+    drop(paths.lock()?);
     check_free(&paths)?;
     match build(&paths, options) {
         Ok(()) => Ok(paths),
         Err(e) => {
             // Report the first error; `down` finds anything that could not be cleaned up.
-            let _ = down::clear(&paths);
+            let _ = paths.lock().and_then(|_lock| down::clear(&paths));
+            down::remove_roots(&paths);
             Err(e)
         }
     }
@@ -85,6 +88,7 @@ fn build(paths: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
     let mut record = plan(paths, options)?;
     let act = |path: &Path| LabError::io(format!("create {}", path.display()));
     fs::create_dir_all(&paths.run).map_err(act(&paths.run))?;
+    let _lock = paths.lock()?;
     paths.write(&record)?;
     fs::create_dir_all(&paths.store).map_err(act(&paths.store))?;
     cgroups::make_lab(&record.hierarchies, &record.name)?;
