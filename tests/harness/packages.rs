@@ -125,6 +125,10 @@ fn unpack(cache: &Path, packages: &BTreeSet<String>, tree: &Path) {
             .arg(&archive)
             .arg(fresh.path()));
     }
+    // No test reads these, and each node of a lab would hash and unpack them.
+    for unused in ["usr/share/locale", "usr/lib/postgresql/15/lib/bitcode"] {
+        let _ = fs::remove_dir_all(fresh.path().join(unused));
+    }
     fs::rename(fresh.keep(), tree).expect("a name for what was unpacked");
 }
 
