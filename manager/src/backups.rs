@@ -251,7 +251,11 @@ fn may_return(
     let Some(node) = state.node(id).filter(|_| state.is_down(id)) else {
         return false;
     };
-    let deadline = node.status.since.after(MAX_ABSENCE);
+    // A return for a moment does not start the time again.
+    let unsteady_since = state.condition(id).and_then(|condition| condition.unsteady);
+    let deadline = unsteady_since
+        .unwrap_or(node.status.since)
+        .after(MAX_ABSENCE);
     if observed.now < deadline {
         decisions.wake(deadline);
     }

@@ -1,5 +1,6 @@
 //! Runs backups, restores and drills under the real planner, and answers their calls as nodes would.
 
+mod absences;
 pub(crate) mod proofs;
 mod switches;
 
