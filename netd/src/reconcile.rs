@@ -32,7 +32,7 @@ use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, network_ns, network_of_ns};
 use crate::network::encryption::{AppliedPolicy, Encryption, EncryptionStatus};
 use crate::plan::host::{self, Gateway};
 use crate::plan::{self, NetworkGoal, Underlay};
-use crate::ports::publish::{NodePort, PortFailures};
+use crate::ports::publish::{NodePort, PortFailures, PublishedPorts};
 use crate::repair::{Checks, Limits};
 use crate::rules::{self, NodeRules, ProgrammedTable};
 use crate::standby::Contact;
@@ -112,7 +112,7 @@ pub struct Netd<K> {
     pub(crate) has_samples: watch::Sender<bool>,
     pub(crate) leaving: parking_lot::Mutex<BTreeSet<TaskId>>,
     pub(crate) handover: Handover,
-    pub(crate) published: crate::ports::publish::PublishedPorts<K>,
+    pub(crate) published: PublishedPorts<K>,
     pub(crate) limits: watch::Sender<Limits>,
     pub(crate) probe: Mutex<Option<Probe>>,
     pub(crate) encryption: EncryptionStatus,
@@ -272,10 +272,7 @@ impl<K: Kernel> Netd<K> {
         ));
         let (view, _) = watch::channel(None);
         Ok(Self {
-            published: crate::ports::publish::PublishedPorts::new(
-                Arc::clone(&kernel),
-                view.subscribe(),
-            ),
+            published: PublishedPorts::new(Arc::clone(&kernel), view.subscribe()),
             kernel,
             encryption: inner.encryption.status(&config),
             config,

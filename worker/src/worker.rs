@@ -178,7 +178,6 @@ impl Worker {
         let agent = Agent::open(config.node, exec.clone(), netd, db.clone(), outbox.clone());
         let agent = agent.await?;
         config.volumes.join(config.node, agent.assignment());
-        let sources = sources(&config, &agent);
         let drills = Drills::open(&agent, &db, fault_injectors(&config)).await?;
         let managers = known_managers(&db, &config.managers)?;
         let (stopping, stop) = watch::channel(false);
@@ -190,13 +189,13 @@ impl Worker {
             ..ClusterInfo::default()
         });
         let disk_maintenance = disk_maintenance::run(&config, &store, &outbox, &seen, &exec);
+        let streams = StreamServer::new(exec.shared(), updates.clone(), sources(&config, &agent));
         let transfer = TransferServer::new(
             config.volumes,
             Arc::clone(&outbox),
             updates.clone(),
             Arc::clone(&config.dial),
         );
-        let streams = StreamServer::new(exec.shared(), updates.clone(), sources);
         let session = Session {
             agent: Arc::clone(&agent),
             drills: Arc::clone(&drills),
