@@ -12,8 +12,8 @@
 //!   moment; either gives a valid response.
 //! - Meanwhile, and while the daemon is cut off from the managers, it learns the addresses of new tasks from the tunnels.
 //! - It sends a beacon to four of up to 16 peers each second. While the daemon is silent, it sends to all, until a backend on
-//!   the node has exited. Peers report the beacons of a silent node, and the leader ends that node's grace after 3 s
-//!   without one.
+//!   the node has exited or learning has failed. Peers report the beacons of a silent node, and the leader ends that
+//!   node's grace after 3 s without one.
 //! - In place of the beacon it then sends an exit notice for each such backend. Peers pass that on, and the leader
 //!   withdraws the task.
 //! - A missing beacon never takes traffic from a task. If the standby process is killed with its daemon, tasks are only

@@ -39,6 +39,9 @@ pub(crate) struct Beacons {
     /// Those of them whose exit the daemon has seen.
     exited: BTreeSet<u128>,
     receivers: Vec<Receiver>,
+    /// Only exit notices are sent, because the node cannot reply to new tasks.
+    #[serde(skip)]
+    pub(crate) are_withheld: bool,
 }
 
 /// A peer that gets the beacons.
@@ -105,6 +108,7 @@ impl Beacons {
         let backends = tasks(view);
         Self {
             own_number: own.number,
+            are_withheld: false,
             exited: &backends - &tasks(running),
             backends,
             receivers: receivers.take(MAX_PEERS).collect(),
@@ -139,7 +143,7 @@ impl Beacons {
                 .filter(has_exited)
                 .map(notice_address),
         );
-        if subjects.is_empty() {
+        if subjects.is_empty() && !self.are_withheld {
             subjects.push(Ipv4Addr::UNSPECIFIED);
         }
 

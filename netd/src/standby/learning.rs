@@ -7,6 +7,7 @@ use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -21,6 +22,8 @@ use crate::plan::{self, wireguard};
 use crate::step::{Forwarding, LinkKind, NamespaceSnapshot, Neighbour, Step};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The number of errors after which learning counts as failed.
+const MAX_ERRORS: u32 = 3;
 
 /// The part of the last view that says which packets to believe.
 #[derive(Default, Serialize, Deserialize)]
@@ -135,20 +138,34 @@ impl Table {
     }
 }
 
+#[derive(Default)]
+pub(super) struct Learners {
+    tasks: JoinSet<()>,
+    errors: Arc<AtomicU32>,
+}
+
+impl Learners {
+    pub(super) fn have_failed(&self) -> bool {
+        self.errors.load(Ordering::Relaxed) >= MAX_ERRORS
+    }
+}
+
 /// Learns until the result is dropped.
-pub(super) fn start(kernel: &Arc<LinuxKernel>, tunnels: &Arc<Tunnels>) -> JoinSet<()> {
+pub(super) fn start(kernel: &Arc<LinuxKernel>, tunnels: &Arc<Tunnels>) -> Learners {
     let kinds = BTreeSet::from_iter(
         tunnels
             .overlays
             .values()
             .map(|overlay| overlay.is_encrypted),
     );
-    let mut learners = JoinSet::new();
+    let mut learners = Learners::default();
     for is_encrypted in kinds {
         let kernel = Arc::clone(kernel);
         let tunnels = Arc::clone(tunnels);
-        learners.spawn(async move {
+        let errors = Arc::clone(&learners.errors);
+        learners.tasks.spawn(async move {
             while learn(&kernel, &tunnels, is_encrypted).await.is_err() {
+                errors.fetch_add(1, Ordering::Relaxed);
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         });

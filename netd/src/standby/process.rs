@@ -17,7 +17,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
-use super::{Message, Supervisors, learning};
+use super::learning::{self, Learners};
+use super::{Message, Supervisors};
 use crate::container::record::{self, Record};
 use crate::dns::{self, Directory, Forwarder, Upstream};
 use crate::kernel::{Kernel, LinuxKernel};
@@ -78,10 +79,11 @@ pub async fn run(
     let (mut takeover_at, mut has_daemon) = (Instant::now() + TAKEOVER_AFTER, true);
     let mut tunnels = Arc::default();
     let mut is_cut_off = false;
-    let mut learners: Option<JoinSet<()>> = None;
+    let mut learners: Option<Learners> = None;
     loop {
         learners = (is_cut_off || takeover.is_some())
             .then(|| learners.unwrap_or_else(|| learning::start(&node.kernel, &tunnels)));
+        sender.beacons.are_withheld = learners.as_ref().is_some_and(Learners::have_failed);
         tokio::select! {
             biased;
             line = lines.next_line(), if has_daemon => {

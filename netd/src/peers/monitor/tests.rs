@@ -1,6 +1,7 @@
 use skep_proto::view::EndpointView;
 
 use super::*;
+use crate::peers::beacon::Beacons;
 
 const NET: NetworkId = NetworkId::new(1);
 const WEB: u128 = 1;
@@ -254,7 +255,7 @@ fn only_lasting_loss_makes_a_peer_lossy() {
 
 #[test]
 fn beacons_name_the_backends_that_have_exited() {
-    use crate::peers::beacon::{self, Beacon, Beacons};
+    use crate::peers::beacon::{self, Beacon};
 
     let view = |tasks: &[(u32, u128, u16)]| View {
         nodes: vec![node(1), node(2)],
@@ -283,8 +284,6 @@ fn beacons_name_the_backends_that_have_exited() {
 
 #[test]
 fn peers_take_turns_at_beacons_but_all_hear_of_an_exit() {
-    use crate::peers::beacon::Beacons;
-
     let view = |first: u16| View {
         nodes: (1..50).map(node).collect(),
         networks: vec![network(&Vec::from_iter(
@@ -298,6 +297,19 @@ fn peers_take_turns_at_beacons_but_all_hear_of_an_exit() {
 
     let mut notices = Beacons::of(&view(2), &view(3), node(2).id);
     assert_eq!(notices.frames_in_turn().len(), 16);
+}
+
+#[test]
+fn a_node_that_cannot_learn_sends_only_exit_notices() {
+    let view = View {
+        nodes: (1..4).map(node).collect(),
+        networks: vec![network(&[(2, WEB, 2), (3, WEB, 3)])],
+        ..View::default()
+    };
+    let mut beacons = Beacons::of(&view, &view, node(2).id);
+    beacons.are_withheld = true;
+    assert!(beacons.frames(&[].into()).is_empty());
+    assert!(!beacons.frames(&[TaskId::new(2)].into()).is_empty());
 }
 
 fn at_rest(peers: u16) -> Bench {
