@@ -77,6 +77,12 @@ impl Snapshot {
         (waits && self.service.unfinished().is_none() && !reason.is_empty()).then_some(reason)
     }
 
+    /// What may still fail although the request has succeeded.
+    pub fn warning(&self) -> Option<&str> {
+        let reason = &*self.outcome.reason;
+        (self.outcome.state == OutcomeState::Succeeded && !reason.is_empty()).then_some(reason)
+    }
+
     fn at_timeout(&self) -> RolloutResult {
         if self.outcome.state == OutcomeState::Stalled {
             return RolloutResult::Unschedulable(self.outcome.reason.clone());

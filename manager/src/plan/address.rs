@@ -13,12 +13,29 @@ pub(super) fn free(state: &State, network: NetworkId) -> Option<Ipv4Addr> {
 }
 
 /// Like [`free`], but also excludes `chosen`.
-pub(super) fn free_beside(
+pub(crate) fn free_beside(
     state: &State,
     network: NetworkId,
     chosen: &[Ipv4Addr],
 ) -> Option<Ipv4Addr> {
     let network = state.network(network)?;
+    // A silent node would send the requests for one service to another.
+    let is_stale = |address| {
+        state
+            .conditions()
+            .any(|(_, condition)| condition.stale_addresses.contains(&address))
+    };
+    next(state, network, &|address| {
+        chosen.contains(&address) || is_stale(address)
+    })
+    .or_else(|| next(state, network, &|address| chosen.contains(&address)))
+}
+
+fn next(
+    state: &State,
+    network: &Network,
+    is_excluded: &dyn Fn(Ipv4Addr) -> bool,
+) -> Option<Ipv4Addr> {
     let (first, last) = ends(network)?;
     let begin = u32::from(network.last_given).checked_add(1)?;
     let begin = if (first..=last).contains(&begin) {
@@ -26,9 +43,9 @@ pub(super) fn free_beside(
     } else {
         first
     };
-    gap(state, network, (begin, last), chosen).or_else(|| {
+    gap(state, network, (begin, last), is_excluded).or_else(|| {
         let before = begin.checked_sub(1)?;
-        gap(state, network, (first, before), chosen)
+        gap(state, network, (first, before), is_excluded)
     })
 }
 
@@ -38,14 +55,14 @@ fn gap(
     state: &State,
     network: &Network,
     (first, last): (u32, u32),
-    chosen: &[Ipv4Addr],
+    is_excluded: &dyn Fn(Ipv4Addr) -> bool,
 ) -> Option<Ipv4Addr> {
     let held = state.addresses_from(network.id, Ipv4Addr::from(first));
     let mut held = held.map(|(address, _)| address).peekable();
     (first..=last).map(Ipv4Addr::from).find(|address| {
         while held.next_if(|one| one < address).is_some() {}
         let taken = held.next_if_eq(address).is_some();
-        !taken && *address != network.gateway && !chosen.contains(address)
+        !taken && *address != network.gateway && !is_excluded(*address)
     })
 }
 

@@ -155,6 +155,7 @@ pub(crate) fn with_images(
     if stop != Stop::DaemonRestart {
         review.tasks();
         review.services();
+        review.silent_peers();
         review.idle_volumes();
         review.images();
     }

@@ -6,7 +6,7 @@
 
 #![warn(clippy::indexing_slicing, clippy::arithmetic_side_effects)]
 
-mod address;
+pub(crate) mod address;
 pub(crate) mod affinity;
 mod allocate;
 pub(crate) mod attempt;

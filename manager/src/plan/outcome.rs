@@ -65,6 +65,12 @@ pub(crate) fn confirmed_outcome(
         let state = OutcomeState::InProgress;
         outcome = Outcome { state, reason };
     }
+    // Clients print the reason of a success as a warning.
+    if outcome.state == OutcomeState::Succeeded {
+        outcome
+            .reason
+            .extend(super::silent_peers::final_warning(state, service));
+    }
     (outcome, survey.wake_at)
 }
 

@@ -11,6 +11,7 @@ use skep_proto::service::Service;
 use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
+use super::volumes;
 use crate::state::{Serving, State};
 
 /// Whether `node` may be missing from a view of `network` that was sent at `time`.
@@ -40,12 +41,21 @@ fn networks<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = NetworkId
         .map(|used| used.network)
 }
 
-/// Returns the services other than `client` that have backends on `network` only on silent nodes, with the start of the silence.
+/// Whether a silent node learns new addresses. That takes a standby process of this release.
+fn learns(state: &State, node: NodeId) -> bool {
+    state.supports(ClusterFeature::Conditions)
+        && state
+            .condition(node)
+            .is_none_or(|condition| !condition.is_stalled)
+}
+
+/// Returns the services other than `client` that have backends on `network` only on silent nodes. Each comes with the
+/// start of the silence, or with `None` if one of these nodes learns nothing.
 fn silent_services<'a>(
     state: &'a State,
     client: &Service,
     network: NetworkId,
-) -> Vec<(&'a str, ClusterTime)> {
+) -> Vec<(&'a str, Option<ClusterTime>)> {
     let peers = state
         .services_on(network)
         .filter(|peer| peer.id != client.id && !peer.spec.mode.is_job());
@@ -54,7 +64,7 @@ fn silent_services<'a>(
             .tasks_of(peer.id)
             .filter(|task| state.serving(task) != Serving::No);
         let times: Option<Vec<_>> = backends
-            .map(|task| state.serving_since(task.node?))
+            .map(|task| Some(learns(state, task.node?).then_some(state.serving_since(task.node?)?)))
             .collect();
         Some((peer.spec.name.as_str(), times?.into_iter().min()?))
     });
@@ -68,15 +78,14 @@ fn blocked<'a>(state: &'a State, service: &Service) -> Vec<(NodeId, &'a str)> {
         return found;
     }
 
-    // The nodes of earlier releases learn nothing.
-    let learns = state.supports(ClusterFeature::Conditions);
     for used in &service.spec.task.networks {
         for (name, since) in silent_services(state, service, used.network) {
             let up = state
                 .nodes()
                 .filter(|node| node.status.state == NodeState::Up);
-            let unknown =
-                up.filter(|node| !learns || may_be_unknown(state, node, used.network, since));
+            let unknown = up.filter(|node| {
+                since.is_none_or(|since| may_be_unknown(state, node, used.network, since))
+            });
             found.extend(unknown.map(|node| (node.id, name)));
         }
     }
@@ -91,8 +100,24 @@ pub(super) fn avoided(state: &State, service: &Service) -> BTreeSet<NodeId> {
         .collect()
 }
 
+/// Warns before tasks are placed.
 pub(crate) fn warning(state: &State, service: &Service) -> Option<String> {
-    let (nodes, names): (BTreeSet<_>, BTreeSet<_>) = blocked(state, service).into_iter().unzip();
+    describe(state, service, blocked(state, service))
+}
+
+/// Warns of the nodes that have got tasks. The silence may have begun during the rollout.
+pub(super) fn final_warning(state: &State, service: &Service) -> Option<String> {
+    let mut found = blocked(state, service);
+    found.retain(|(node, _)| {
+        state
+            .tasks_on(*node)
+            .any(|task| task.service == service.id && volumes::is_live(task))
+    });
+    describe(state, service, found)
+}
+
+fn describe(state: &State, service: &Service, blocked: Vec<(NodeId, &str)>) -> Option<String> {
+    let (nodes, names): (BTreeSet<_>, BTreeSet<_>) = blocked.into_iter().unzip();
     names.first()?;
     Some(format!(
         "new tasks of {} on {} may not reach {} until its node responds again; see: skep status",

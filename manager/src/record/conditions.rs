@@ -22,6 +22,13 @@ pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCond
         isolated_ms: condition.isolated.map(ClusterTime::millis),
         separated_ms: condition.separated.map(ClusterTime::millis),
         unsteady_ms: condition.unsteady.map(ClusterTime::millis),
+        stalled: condition.is_stalled,
+        stale_addresses: condition
+            .stale_addresses
+            .iter()
+            .copied()
+            .map(u32::from)
+            .collect(),
         exited: condition.exited.iter().map(task_since).collect(),
         outdated: condition.outdated.iter().map(task_since).collect(),
         open: condition.open.iter().map(|task| task.to_bytes()).collect(),
@@ -49,6 +56,13 @@ pub(super) fn read(
         isolated: record.isolated_ms.map(ClusterTime::from_millis),
         separated: record.separated_ms.map(ClusterTime::from_millis),
         unsteady: record.unsteady_ms.map(ClusterTime::from_millis),
+        is_stalled: record.stalled,
+        stale_addresses: record
+            .stale_addresses
+            .iter()
+            .copied()
+            .map(Into::into)
+            .collect(),
         exited: read_tasks(&record.exited)?,
         outdated: read_tasks(&record.outdated)?,
         moving: moving.collect::<Result<_, _>>()?,

@@ -4,6 +4,7 @@
 //! evidence in `leader::serving` and `leader::conditions`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +28,10 @@ pub struct NodeCondition {
     pub(crate) separated: Option<ClusterTime>,
     /// It keeps disappearing.
     pub(crate) unsteady: Option<ClusterTime>,
+    /// Its daemon is silent, and no beacon confirms that its standby process works.
+    pub(crate) is_stalled: bool,
+    /// The addresses of former backends to which its VIPs and DNS records still lead.
+    pub(crate) stale_addresses: BTreeSet<Ipv4Addr>,
     /// The tasks whose exit its silent daemon has not reported.
     pub(crate) exited: BTreeMap<TaskId, ClusterTime>,
     /// The tasks that still route to a backend that is gone, or do not know a new one.

@@ -104,6 +104,9 @@ impl Watch {
         let mut volumes = ImageVolumeCheck::new(request);
         let mut show = |snapshot: &Snapshot| {
             volumes.observe(snapshot);
+            if let Some(warning) = snapshot.warning() {
+                self.progress.notice(&format!("Warning: {warning}"));
+            }
             self.show(snapshot)
         };
         let end = follow(client, service, request, deadline, &mut show).await?;

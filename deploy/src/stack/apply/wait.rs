@@ -81,6 +81,9 @@ impl Waiter<'_> {
         let mut shown = String::new();
         let mut show = |snapshot: &Snapshot| {
             volumes.observe(snapshot);
+            if let Some(warning) = snapshot.warning().filter(|_| until == Until::Stays) {
+                self.session.observer.notice(&format!("Warning: {warning}"));
+            }
             let (running, desired) = (snapshot.running, snapshot.desired);
             let (done, wanted) = snapshot.counts();
             let why = snapshot

@@ -1,6 +1,7 @@
 //! Finds the tasks that have exited, or whose backends are outdated, on nodes that take no updates. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::task::{Task, TaskState};
@@ -10,13 +11,26 @@ use crate::decision::Observations;
 use crate::plan::Unresponsive;
 use crate::state::{Holder, Serving, State};
 
-/// The tasks that a node routes to on one network.
-type Backends = Vec<(TaskId, ServiceId)>;
+/// A task that a node routes to on one network.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Backend {
+    task: TaskId,
+    service: ServiceId,
+    address: Ipv4Addr,
+}
+
+impl Backend {
+    fn is_gone(&self, state: &State) -> bool {
+        state
+            .task(self.task)
+            .is_none_or(|task| state.serving(task) == Serving::No)
+    }
+}
 
 #[derive(Default)]
 pub(super) struct Memory {
     /// What each silent node was last told. The state forgets a task that is gone.
-    known: BTreeMap<(NodeId, NetworkId), Backends>,
+    known: BTreeMap<(NodeId, NetworkId), Vec<Backend>>,
 }
 
 impl Memory {
@@ -80,6 +94,34 @@ impl Memory {
                 }
             }
         }
+        self.examine_serving_nodes(state, observed, conditions);
+    }
+
+    fn examine_serving_nodes(
+        &self,
+        state: &State,
+        observed: &Observations,
+        conditions: &mut Conditions,
+    ) {
+        for (node, _) in state.serving_nodes() {
+            let networks = self
+                .known
+                .range((node, NetworkId::new(0))..=(node, NetworkId::new(u128::MAX)));
+            let gone = networks
+                .flat_map(|(_, backends)| backends)
+                .filter(|backend| backend.is_gone(state));
+            let mut addresses = BTreeSet::from_iter(gone.map(|backend| backend.address));
+            if let Some(recorded) = state.condition(node) {
+                addresses.extend(&recorded.stale_addresses);
+            }
+
+            let is_stalled = observed.stalled.contains(&node);
+            if is_stalled || !addresses.is_empty() {
+                let condition = conditions.entry(node).or_default();
+                condition.is_stalled = is_stalled;
+                condition.stale_addresses = addresses;
+            }
+        }
     }
 
     /// Returns the networks of which a node lacks the newest view, each with the services that have lost or gained a backend since.
@@ -116,11 +158,7 @@ impl Memory {
                 .known
                 .entry((node, network))
                 .or_insert_with(|| backends(state, network, revision));
-            let gone = known.iter().filter(|(task, _)| {
-                state
-                    .task(*task)
-                    .is_none_or(|task| state.serving(task) == Serving::No)
-            });
+            let gone = known.iter().filter(|backend| backend.is_gone(state));
             // The node does not route to a new task, and may not accept packets from the node of that task.
             let mut new = BTreeSet::from_iter(backends(state, network, u64::MAX));
             for backend in known.iter() {
@@ -128,7 +166,7 @@ impl Memory {
             }
             changed.insert(
                 network,
-                gone.chain(&new).map(|(_, service)| *service).collect(),
+                gone.chain(&new).map(|backend| backend.service).collect(),
             );
         }
         changed
@@ -136,23 +174,29 @@ impl Memory {
 }
 
 /// Returns the tasks that were backends at a recent `revision`. One that has ended since still holds its address.
-fn backends(state: &State, network: NetworkId, revision: u64) -> Backends {
+fn backends(state: &State, network: NetworkId, revision: u64) -> Vec<Backend> {
     let tasks = state
         .addresses(network)
-        .filter_map(|(_, holder)| match holder {
-            Holder::Task(id) => state.task(id),
+        .filter_map(|(address, holder)| match holder {
+            Holder::Task(id) => Some((address, state.task(id)?)),
             _ => None,
         });
     // Jobs come and go, and nobody calls them.
-    let tasks = tasks.filter(|task| {
+    let tasks = tasks.filter(|(_, task)| {
         state
             .service(task.service)
             .is_some_and(|service| !service.spec.mode.is_job())
     });
-    let known = tasks.filter(|task| {
+    let known = tasks.filter(|(_, task)| {
         let times = state.times(task.id);
         state.serving(task) != Serving::No
             || task.version > revision && times.running.is_some() && !times.lost
     });
-    known.map(|task| (task.id, task.service)).collect()
+    known
+        .map(|(address, task)| Backend {
+            task: task.id,
+            service: task.service,
+            address,
+        })
+        .collect()
 }

@@ -8,9 +8,9 @@ use skep_proto::task::TaskStatus;
 use skep_proto::view::EndpointState;
 
 use super::*;
-use crate::plan::{self, Unresponsive};
+use crate::plan::{self, Unresponsive, costs};
 use crate::problems::tests::world::{World, spec};
-use crate::state::{Change, Severity};
+use crate::state::{Change, Severity, Stop};
 
 const BACK: NetworkId = NetworkId::new(1);
 const FIRST: NodeId = NodeId::new(1);
@@ -452,6 +452,70 @@ fn new_tasks_go_to_the_nodes_that_a_silent_peer_knows() {
     world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 3 });
     world.run(10);
     assert_eq!(backends(&world), [2, 2, 2]);
+}
+
+#[test]
+fn updates_and_drains_warn_once_a_silent_peer_has_lost_its_standby_process() {
+    let mut world = World::new();
+    create(&mut world, "db", |spec| {
+        pin(spec, "node-1");
+        spec.lost_after = Some(Duration::from_secs(600));
+    });
+    create(&mut world, "web", |spec| pin(spec, "node-2"));
+    freeze(&mut world);
+    world.set_image("web", "works-too");
+
+    for is_stalled in [false, true] {
+        world.stalled.extend(is_stalled.then_some(FIRST));
+        world.run(20);
+        let now = world.facts.now;
+        let (outcome, _) = plan::outcome(&world.state, &world.service("web"), Request::NEWEST, now);
+        assert_eq!(outcome.state, OutcomeState::Succeeded);
+        assert_eq!(
+            outcome.reason.contains("on node-2 may not reach db"),
+            is_stalled
+        );
+
+        let facts = costs::Facts {
+            conditions: stop::Conditions::without_leader(now),
+            liveness: &plan::Liveness::default(),
+            voters: &world.voters,
+        };
+        let costs = costs::of(&world.state, facts, NodeId::new(2), Stop::Drain);
+        assert!(
+            costs
+                .iter()
+                .any(|cost| cost.text.contains("node-3 may not reach db"))
+        );
+    }
+    assert_eq!(world.state.reloaded(), world.state);
+}
+
+#[test]
+fn an_address_to_which_a_silent_node_still_routes_is_given_last() {
+    let mut world = World::new();
+    create(&mut world, "db", |spec| {
+        pin(spec, "node-1");
+        spec.lost_after = Some(Duration::from_secs(600));
+    });
+    create(&mut world, "web", |_| {});
+    let web = world.service("web").id;
+    let stale = world.state.tasks_of(web).next().unwrap().attachments[0].address;
+    freeze(&mut world);
+    // Later addresses are used and freed too, so the first one is not the most recent.
+    for replicas in [3, 0] {
+        world.update("web", |spec| spec.mode = Mode::Replicated { replicas });
+        world.run(30);
+    }
+    world.elect();
+    world.run(10);
+    assert_eq!(world.state.reloaded(), world.state);
+
+    let mut given = Vec::new();
+    while let Some(address) = plan::address::free_beside(&world.state, BACK, &given) {
+        given.push(address);
+    }
+    assert_eq!(given.last(), Some(&stale));
 }
 
 #[test]

@@ -6,12 +6,12 @@ use skep_proto::drill::MINIMUM;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::service::Service;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{Effect, Kind, Review, listed};
 use crate::plan::drain::predict_drain;
 use crate::plan::rebalance::{self, NoMove};
-use crate::plan::{task_counts, volumes};
+use crate::plan::{silent_peers, task_counts, volumes};
 use crate::state::{State, Stop};
 
 fn serves(state: &State, task: &Task) -> bool {
@@ -49,6 +49,21 @@ pub(crate) fn below_minimum(service: &Service, left: u32, of: u32) -> Option<Str
 }
 
 impl Review<'_> {
+    /// The replacements of the node's tasks may not reach a service on a silent node.
+    pub(super) fn silent_peers(&mut self) {
+        let state = self.state;
+        let replicas = state
+            .tasks_on(self.node.id)
+            .filter(|task| volumes::is_live(task) && matches!(task.slot, Slot::Replica(_)));
+        let ids = BTreeSet::from_iter(replicas.map(|task| task.service));
+        for text in ids
+            .into_iter()
+            .filter_map(|id| silent_peers::warning(state, state.service(id)?))
+        {
+            self.add(Kind::Service, Effect::Warn, text);
+        }
+    }
+
     pub(super) fn services(&mut self) {
         if self.drains() {
             return self.unplaced();

@@ -42,6 +42,7 @@ pub(crate) struct World {
     pub(crate) heard: plan::LastHeard,
     pub(crate) voters: Voters,
     pub(crate) boot_id: Option<String>,
+    pub(crate) stalled: BTreeSet<NodeId>,
     pub(crate) shutting_down: BTreeSet<NodeId>,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
@@ -70,6 +71,7 @@ impl World {
             heard: plan::LastHeard::default(),
             voters: Voters::default(),
             boot_id: None,
+            stalled: BTreeSet::new(),
             shutting_down: BTreeSet::new(),
             largest_entry: 0,
             tracker: Tracker::default(),
@@ -277,6 +279,7 @@ impl World {
             observed.unresponsive.clone_from(&self.facts.unresponsive);
             observed.probes.clone_from(&self.facts.probes);
             observed.reached.extend(self.facts.unresponsive.keys());
+            observed.stalled.clone_from(&self.stalled);
             observed.heard.clone_from(&self.heard);
             observed.voters.clone_from(&self.voters);
             observed.boot_id.clone_from(&self.boot_id);
