@@ -134,12 +134,13 @@ impl Sites {
                 .get(url)
                 .filter(|_| report.facts.now.since(*since) >= GRACE)
             {
+                let what = match last.status {
+                    504 => format!("gets no response for {url}"),
+                    status => format!("keeps responding to {url} with {status}"),
+                };
                 add(
                     url,
-                    format!(
-                        "the proxy on {host} keeps responding to {url} with {}: {}",
-                        last.status, last.cause
-                    ),
+                    format!("the proxy on {host} {what}: {}", last.cause),
                     false,
                 );
             }

@@ -13,6 +13,7 @@ use hyper_util::rt::TokioIo;
 use skep_proto::error::with_causes;
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::abandoned::Waiting;
 use crate::backend::{Backend, Connection, Lease};
 use crate::body::{
     Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, UpgradedBy, respond,
@@ -187,7 +188,13 @@ pub(crate) async fn exchange(
         if let Some(watch) = &watch {
             body.response_timer = watch.timer();
         }
+        let waiting = Waiting {
+            backend,
+            metrics: &entry.metrics,
+            since: Some(attempts.start),
+        };
         let sent = connection.send(Request::from_parts(head, body)).await;
+        waiting.end();
         watch.into_iter().for_each(Watch::end);
         let mut error = match sent {
             Ok(response) => {

@@ -3,6 +3,7 @@
 //! `server` accepts connections, `request` decides what a request gets, and `forward` sends it to a `backend`.
 //! The response leaves through `outgoing`. `control` changes the `table`.
 
+mod abandoned;
 mod access_log;
 mod auth;
 mod backend;

@@ -20,7 +20,7 @@ pub(crate) struct RouteMetrics {
     last_failure: Mutex<Option<LastFailure>>,
 }
 
-/// A response with 5xx that the proxy has made up.
+/// A response with 5xx that the proxy has made up. 504 stands for a request whose client has given up.
 #[derive(Clone)]
 pub(crate) struct LastFailure {
     pub status: StatusCode,

@@ -1,6 +1,8 @@
 //! Counts how a task has recently dealt with its requests, for the error rate of an update.
 
 use std::collections::VecDeque;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -9,7 +11,7 @@ use parking_lot::Mutex;
 /// How many seconds a sample covers.
 const SAMPLE_SECONDS: usize = 60;
 /// A client that leaves sooner has changed its mind, and has not waited in vain.
-const MIN_ABANDONED: Duration = Duration::from_millis(500);
+pub(crate) const MIN_ABANDONED: Duration = Duration::from_millis(500);
 
 /// How a task has failed a request.
 #[derive(Clone, Copy)]
@@ -51,9 +53,20 @@ pub(crate) struct Sample {
     /// Each recent second, newest first. Empty until there is a request.
     seconds: Mutex<VecDeque<Counts>>,
     watched: Mutex<Vec<Weak<ResponseTimer>>>,
+    /// The clients that have given up since the last response.
+    abandoned: AtomicU32,
 }
 
 impl Sample {
+    /// Adds a client that has given up, and returns their number.
+    pub fn count_abandoned(&self) -> u32 {
+        self.abandoned.fetch_add(1, Relaxed).saturating_add(1)
+    }
+
+    pub fn reset_abandoned(&self) {
+        self.abandoned.store(0, Relaxed);
+    }
+
     /// Call it once a second.
     pub fn tick(&self) {
         self.watched.lock().retain(|timer| timer.strong_count() > 0);

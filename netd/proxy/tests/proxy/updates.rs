@@ -81,6 +81,26 @@ async fn a_request_is_unanswered_if_its_client_has_waited_for_the_task_in_vain()
 }
 
 #[tokio::test]
+async fn a_task_whose_clients_keep_giving_up_is_reported() {
+    let mut fixture = Fixture::new().await;
+    let (listener, hung) = listen().await;
+    fixture.route("http://a", &[hung]).await;
+    for expected in [0, 0, 1] {
+        let client = fixture.start("GET", "a/", "").await;
+        let mut task = Wire::accept(&listener).await;
+        task.message().await;
+        tokio::time::sleep(Duration::from_millis(600)).await;
+        drop(client);
+        // The proxy closes this connection too.
+        task.message().await;
+        assert_eq!(
+            fixture.route("http://a", &[hung]).await.failures.len(),
+            expected
+        );
+    }
+}
+
+#[tokio::test]
 async fn each_version_gets_the_path_that_it_expects() {
     let (mut it, (listener, new)) = (Fixture::new().await, listen().await);
     it.edit_backend =
