@@ -18,6 +18,9 @@ pub const OUT_OF_MEMORY: &str = "killed: it reached its memory limit";
 /// How a node says in the message of a running task that a user has paused its container. The text never changes either.
 pub const PAUSED: &str = "its container is paused";
 
+/// The same for [`TaskCondition::has_closed_ports`].
+pub const CLOSED_PORTS: &str = "it listens on no published port";
+
 /// The facts about a task that [`TaskStatus`] has no field for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -28,6 +31,8 @@ pub struct TaskCondition {
     pub lost_process: bool,
     /// Its program was killed at the memory limit.
     pub ended_at_memory_limit: bool,
+    /// It has listened on none of its published TCP ports, or only on a loopback address.
+    pub has_closed_ports: bool,
 }
 
 /// A task as stored in the cluster state.

@@ -325,6 +325,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
                 let task = shutdown::overridden(task, state.halting.as_ref());
                 let contents = own_contents(&state.contents, &task);
                 let order = TaskAssignment {
+                    targets: task::ports::targets(&view, task.service),
                     task,
                     ports,
                     contents,
@@ -363,6 +364,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         let (sender, receiver) = watch::channel(wanted);
         state.drivers.insert(id, sender);
         let driver = Driver {
+            port_check: task::ports::PortCheck::default(),
             id,
             tools: Arc::clone(&self.tools),
             wanted: receiver,
@@ -494,6 +496,7 @@ async fn forget<E, K>(
     let (sender, receiver) = watch::channel(Some(order));
     state.drivers.insert(id, sender);
     Some(Driver {
+        port_check: task::ports::PortCheck::default(),
         id,
         tools: Arc::clone(tools),
         wanted: receiver,

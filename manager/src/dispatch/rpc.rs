@@ -476,6 +476,10 @@ fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions
         let task = wire::id(id, "conditions.ended_at_memory_limit")?;
         conditions.entry(task).or_default().ended_at_memory_limit = true;
     }
+    for id in &message.closed_ports {
+        let task = wire::id(id, "conditions.closed_ports")?;
+        conditions.entry(task).or_default().has_closed_ports = true;
+    }
     Ok(conditions)
 }
 

@@ -10,6 +10,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use super::routes::trial::Trial;
 use super::stop::{Conditions, Guard};
+use super::update::regression;
 use super::{Ids, Inputs, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
 use crate::state::{ApplyError, Change, Mark, State, UpdateCondition};
@@ -118,9 +119,13 @@ impl<'a> Draft<'a> {
 
     /// What the proxies make of a new task.
     pub(super) fn route_trial(&self, service: &Service, task: &Task) -> Trial {
-        self.proxies.map_or(Trial::Passed, |reports| {
+        let trial = self.proxies.map_or(Trial::Passed, |reports| {
             reports.trial(&self.state, service, task)
-        })
+        });
+        if trial.is_reached() && regression::of(&self.state, service, task).is_some() {
+            return Trial::Unreached;
+        }
+        trial
     }
 
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.

@@ -6,7 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::rollout::{self, Outcome, OutcomeState, Request, RequestKind, SlotState, Tasks};
+use skep_proto::rollout::{
+    self, Outcome, OutcomeState, Request, RequestKind, SlotState, Tasks, Until,
+};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -14,9 +16,10 @@ use skep_proto::time::ClusterTime;
 
 use super::heard::{LastHeard, POLL_INTERVAL};
 use super::orchestrate::{self, Claim, claim};
-use super::{attempt, fence, filter, restart, update};
-use crate::state::State;
+use super::stop::{Conditions, Guard, Refusal};
+use super::{attempt, fence, filter, restart, silent_peers, update};
 use crate::state::slot_volumes::written_names;
+use crate::state::{Serving, State};
 
 /// A task without a node gets this long for one to join, return or be labelled.
 const PLACEMENT_GRACE: Duration = Duration::from_secs(10);
@@ -65,13 +68,55 @@ pub(crate) fn confirmed_outcome(
         let state = OutcomeState::InProgress;
         outcome = Outcome { state, reason };
     }
-    // Clients print the reason of a success as a warning.
-    if outcome.state == OutcomeState::Succeeded {
-        outcome
-            .reason
-            .extend(super::silent_peers::final_warning(state, service));
+    match outcome.state {
+        OutcomeState::Succeeded
+            if request.until == Until::Stays
+                && silent_peers::is_undecided(state, service, heard, now) =>
+        {
+            survey.reached(survey.now.after(POLL_INTERVAL));
+            outcome.state = OutcomeState::Verifying;
+        }
+        // Clients print the reason of a success as a warning.
+        OutcomeState::Succeeded => outcome.reason.extend(
+            closed_ports(state, service).or_else(|| silent_peers::final_warning(state, service)),
+        ),
+        OutcomeState::Paused if lacks_place(state, service, now) => {
+            outcome.state = OutcomeState::Unschedulable
+        }
+        _ => {}
     }
     (outcome, survey.wake_at)
+}
+
+fn closed_ports(state: &State, service: &Service) -> Option<String> {
+    let mut serving = state
+        .tasks_of(service.id)
+        .filter(|task| state.serving(task) != Serving::No)
+        .peekable();
+    serving.peek()?;
+    serving.all(|task| state.has_closed_ports(task)).then(|| {
+        format!(
+            "no task of {} listens on a published port yet, so connections are refused",
+            service.spec.name
+        )
+    })
+}
+
+/// Whether an update has paused before its next task, because that fits no node. It cannot keep such a task pending.
+fn lacks_place(state: &State, service: &Service, now: ClusterTime) -> bool {
+    let guard = Guard::new(state, Conditions::without_leader(now));
+    let next = state
+        .tasks_of(service.id)
+        .find(|task| task.template != service.template && guard.is_healthy(task));
+    service
+        .unfinished()
+        .is_some_and(|update| update.failed.is_empty())
+        && next.is_some_and(|task| {
+            matches!(
+                guard.check_place_for_update(service, task),
+                Err(Refusal::NoPlace(_))
+            )
+        })
 }
 
 /// Why the fencing that a service asks for does not hold yet: a task from before it has no lease that could expire.
@@ -207,7 +252,15 @@ impl Survey<'_> {
                 false => given_up(service, task),
             };
         }
-        if task.node.is_some_and(|id| state.is_down(id)) {
+        let serves_without_daemon = |node| {
+            state.serving_since(node).is_some()
+                && state.serving(task) != Serving::No
+                && !state.is_evacuated(task)
+        };
+        if task
+            .node
+            .is_some_and(|id| state.is_down(id) && !serves_without_daemon(id))
+        {
             return SlotState::Preparing;
         }
         if let Some(slot) = self.unreachable(service, task) {

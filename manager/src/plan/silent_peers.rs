@@ -3,16 +3,20 @@
 //! A node that gets no views learns new addresses from its tunnels, but accepts packets only from the nodes of its last view.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::task::Task;
+use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::volumes;
+use super::{LastHeard, node_loss, volumes};
 use crate::state::{Serving, State};
+
+/// The leader knows this long after a node is down whether it serves, and whether its standby process works.
+const DECIDED_AFTER: Duration = Duration::from_secs(6);
 
 /// Whether `node` may be missing from a view of `network` that was sent at `time`.
 fn may_be_unknown(state: &State, node: &Node, network: NetworkId, time: ClusterTime) -> bool {
@@ -113,7 +117,69 @@ pub(super) fn final_warning(state: &State, service: &Service) -> Option<String> 
             .tasks_on(*node)
             .any(|task| task.service == service.id && volumes::is_live(task))
     });
-    describe(state, service, found)
+    describe(state, service, found).or_else(|| {
+        let is_lost = |peer: &&Service| {
+            state
+                .tasks_of(peer.id)
+                .all(|task| state.serving(task) == Serving::No)
+        };
+        state.down_nodes().find_map(|node| {
+            let peer = peers_on(state, service, node.id).find(is_lost)?;
+            Some(format!(
+                "new tasks cannot reach {}, because its node {} is down; see: skep status",
+                peer.spec.name,
+                state.host(node.id)
+            ))
+        })
+    })
+}
+
+/// Returns the other services that were last seen running on `node`, on a network of `service`.
+fn peers_on<'a>(
+    state: &'a State,
+    service: &'a Service,
+    node: NodeId,
+) -> impl Iterator<Item = &'a Service> {
+    let is_shared = |network| {
+        service
+            .spec
+            .task
+            .networks
+            .iter()
+            .any(|used| used.network == network)
+    };
+    let tasks = state.tasks_on(node).filter(move |task| {
+        task.service != service.id
+            && task.status.state == TaskState::Running
+            && task.desired < TaskState::Remove
+            && networks(state, task).any(is_shared)
+    });
+    tasks
+        .filter_map(|task| state.service(task.service))
+        .map(AsRef::as_ref)
+        .filter(|peer| !peer.spec.mode.is_job())
+}
+
+/// Whether the only node of a peer has just fallen silent, so that [`final_warning`] cannot be known yet.
+pub(super) fn is_undecided(
+    state: &State,
+    service: &Service,
+    heard: &LastHeard,
+    now: ClusterTime,
+) -> bool {
+    let period = node_loss::period(state);
+    let window = period.div_f32(2.0)..period.saturating_add(DECIDED_AFTER);
+    let mut silent = heard
+        .0
+        .iter()
+        .filter(|(_, at)| window.contains(&now.since(**at)));
+    silent.any(|(node, _)| {
+        peers_on(state, service, *node).any(|peer| {
+            state
+                .tasks_of(peer.id)
+                .all(|task| task.node == Some(*node) || state.serving(task) == Serving::No)
+        })
+    })
 }
 
 fn describe(state: &State, service: &Service, blocked: Vec<(NodeId, &str)>) -> Option<String> {

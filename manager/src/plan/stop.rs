@@ -235,7 +235,14 @@ impl<'a> Guard<'a> {
             // It lacks an address, and the old task has one.
             TaskState::New => stops_first && is_blocked,
             TaskState::Pending => is_blocked && self.needs_place_of(service, old),
-            TaskState::Ready => stops_first && new.node.is_some_and(|id| self.starts_tasks(id)),
+            TaskState::Ready => {
+                stops_first
+                    && new.node.is_some_and(|id| self.starts_tasks(id))
+                    && (service
+                        .unfinished()
+                        .is_some_and(|update| update.failed.contains(&new.slot))
+                        || update::regression::of(self.state, service, new).is_none())
+            }
             _ => false,
         };
         if is_due {

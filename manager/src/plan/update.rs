@@ -16,6 +16,7 @@ mod first_batch;
 mod inherit;
 mod pre_update_job;
 mod prepare;
+pub(super) mod regression;
 mod revise;
 mod revoked;
 mod rollback_target;
@@ -123,6 +124,9 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     let slots = slots_of(&draft.state, service);
     if update.canary_of().is_none() && adopt_all(draft, service, &slots) {
         // A report of the worker may overtake that change, so the update goes on once it is committed.
+        return Reversal::No;
+    }
+    if regression::place_again(draft, service, &slots) {
         return Reversal::No;
     }
     drop_removed_slots(&mut update, &slots);

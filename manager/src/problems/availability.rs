@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::service::Service;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{CLOSED_PORTS, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::kind;
@@ -39,7 +39,7 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotT
     let mut impaired = None;
     for task in state.tasks_of(service.id) {
         let serving = state.serving(task);
-        if serving == Serving::No {
+        if serving == Serving::No || state.has_stopped_listening(service, task) {
             continue;
         }
         let impairment = match (serving, incomplete_return(report, task)) {
@@ -128,7 +128,12 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     if !report.has_critical_problem() && report.has_come(since.after(OUTAGE_GRACE)) {
         let name = task_name(service, next);
         let explanation = why::explain(state, next, Conditions::without_leader(report.facts.now));
-        let cause = format!("none of its tasks serves; {name}: {}", explanation.reason);
+        let reason = if state.has_stopped_listening(service, next) {
+            CLOSED_PORTS
+        } else {
+            &explanation.reason
+        };
+        let cause = format!("none of its tasks serves; {name}: {reason}");
         report
             .add(kind::SERVICE_DOWN, Subject::Service(service), &cause)
             .critical_if(true)
@@ -167,8 +172,9 @@ fn served_until(state: &State, task: &Task) -> Option<ClusterTime> {
     let ends = [
         times.stopping,
         times.ended,
-        state.unreported_exit(task),
-        node.map(|node| node.status.since),
+        state
+            .unreported_exit(task)
+            .or(node.map(|node| node.status.since)),
     ];
     ends.into_iter().flatten().min()
 }

@@ -87,6 +87,7 @@ fn read_tasks(records: &[stored::TaskSince]) -> Result<BTreeMap<TaskId, ClusterT
 pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::TaskCondition {
     stored::TaskCondition {
         task: task.to_bytes(),
+        closed_ports: condition.has_closed_ports,
         paused: condition.is_paused,
         lost_process: condition.lost_process,
         ended_at_memory_limit: condition.ended_at_memory_limit,
@@ -97,6 +98,7 @@ pub(super) fn read_task(
     record: &stored::TaskCondition,
 ) -> Result<(TaskId, TaskCondition), WireError> {
     let condition = message!(TaskCondition {
+        has_closed_ports: record.closed_ports,
         is_paused: record.paused,
         lost_process: record.lost_process,
         ended_at_memory_limit: record.ended_at_memory_limit

@@ -71,11 +71,24 @@ impl State {
 
     /// Does nothing if the entry's change of the task was dropped.
     pub(super) fn set_task_condition(&mut self, id: TaskId, condition: TaskCondition) {
-        if self
+        let Some(task) = self
             .task(id)
-            .is_some_and(|task| task.version == self.meta.index)
+            .filter(|task| task.version == self.meta.index)
+            .cloned()
+        else {
+            return;
+        };
+        let before = self
+            .task_conditions
+            .insert(id, condition)
+            .unwrap_or_default();
+        if before.has_closed_ports != condition.has_closed_ports
+            && self
+                .tasks_in(task.service, task.slot)
+                .any(|other| other.id != id && !other.status.state.ended())
+            && let Some(node) = task.node
         {
-            self.task_conditions.insert(id, condition);
+            self.touch_networks_of(node);
         }
     }
 

@@ -36,6 +36,9 @@ impl State {
         if serving.impaired_by(Cause::Outdated).is_some() && self.has_serving_replica(task) {
             return Some(EndpointState::Draining);
         }
+        if serving != Serving::No && self.is_covered_by_predecessor(task) {
+            return Some(EndpointState::Draining);
+        }
         if serving != Serving::No {
             return Some(EndpointState::Live);
         }

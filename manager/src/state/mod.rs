@@ -25,6 +25,7 @@ mod files;
 mod files_tests;
 mod index;
 mod jobs;
+mod listening;
 mod object;
 mod patch;
 mod placement;

@@ -4,7 +4,7 @@
 
 use skep_proto::message;
 use skep_proto::service::{Service, Update, UpdateState};
-use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
+use skep_proto::task::{CLOSED_PORTS, OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
 
 use super::UpdateCondition;
 
@@ -32,6 +32,7 @@ pub(super) fn update_condition(service: &Service, update: &Update) -> UpdateCond
 pub(super) fn task_condition(status: &TaskStatus) -> TaskCondition {
     message!(TaskCondition {
         is_paused: status.message.contains(PAUSED),
+        has_closed_ports: status.message.contains(CLOSED_PORTS),
         lost_process: status.message.contains(OUT_OF_MEMORY),
         ended_at_memory_limit: status.error.starts_with(OUT_OF_MEMORY),
     })

@@ -1,6 +1,7 @@
-//! Counts the connections that wait to be accepted in a namespace, with `sock_diag(7)`.
+//! Reads the TCP listeners of a namespace and their queues, with `sock_diag(7)`.
 
 use std::io;
+use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -17,44 +18,77 @@ const TCP_LISTEN: u8 = 10;
 pub(super) const REQUEST_LEN: u16 = 72;
 /// The offset of `idiag_rqueue` in `struct inet_diag_msg`. For a listener it counts connections.
 const QUEUE_OFFSET: usize = 56;
+/// Those of `idiag_sport` and `idiag_src`.
+const PORT_OFFSET: usize = 4;
+const ADDRESS_OFFSET: usize = 8;
 
 /// Returns the number of TCP connections in a network namespace that are in their handshake or not accepted yet.
 ///
 /// # Errors
 /// Fails if the kernel lacks `CONFIG_INET_TCP_DIAG`.
 pub async fn pending_connections(ns: OwnedFd) -> io::Result<usize> {
-    let open = || socket::open(NETLINK_SOCK_DIAG);
-    let socket = netns::inside_nonblocking(Arc::new(ns), open).await?;
-    blocking::run(move || Ok(count(&socket, libc::AF_INET)? + count(&socket, libc::AF_INET6)?))
-        .await
+    let sockets = list(ns, 1 << TCP_SYN_RECV | 1 << TCP_LISTEN).await?;
+    let pending = sockets.iter().map(|payload| match payload.get(1) {
+        Some(&TCP_LISTEN) => field(payload, QUEUE_OFFSET).map_or(0, u32::from_ne_bytes),
+        _ => 1,
+    });
+    Ok(usize::try_from(pending.fold(0, u32::saturating_add)).unwrap_or_default())
 }
 
-fn count(socket: &Socket, family: i32) -> io::Result<usize> {
+/// Returns the TCP ports that are open in a network namespace, other than on a loopback address.
+///
+/// # Errors
+/// Fails if the kernel lacks `CONFIG_INET_TCP_DIAG`.
+pub async fn listening_ports(ns: OwnedFd) -> io::Result<Vec<u16>> {
+    let sockets = list(ns, 1 << TCP_LISTEN).await?;
+    let ports = sockets.iter().filter_map(|payload| {
+        let address = match i32::from(*payload.first()?) {
+            libc::AF_INET => IpAddr::from(field::<4>(payload, ADDRESS_OFFSET)?),
+            _ => Ipv6Addr::from(field::<16>(payload, ADDRESS_OFFSET)?).to_canonical(),
+        };
+        field(payload, PORT_OFFSET).filter(|_| !address.is_loopback())
+    });
+    Ok(ports.map(u16::from_be_bytes).collect())
+}
+
+fn field<const N: usize>(payload: &[u8], offset: usize) -> Option<[u8; N]> {
+    payload.get(offset..)?.first_chunk().copied()
+}
+
+/// Returns a `struct inet_diag_msg` for each socket whose state has its bit in `states`.
+async fn list(ns: OwnedFd, states: u32) -> io::Result<Vec<Vec<u8>>> {
+    let open = || socket::open(NETLINK_SOCK_DIAG);
+    let socket = netns::inside_nonblocking(Arc::new(ns), open).await?;
+    blocking::run(move || {
+        let mut found = dump(&socket, libc::AF_INET, states)?;
+        found.extend(dump(&socket, libc::AF_INET6, states)?);
+        Ok(found)
+    })
+    .await
+}
+
+fn dump(socket: &Socket, family: i32, states: u32) -> io::Result<Vec<Vec<u8>>> {
     let byte = |value: i32| u8::try_from(value).unwrap_or_default();
     let mut request = u32::from(REQUEST_LEN).to_ne_bytes().to_vec();
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend((NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
     request.extend([0; 8]);
     request.extend([byte(family), byte(libc::IPPROTO_TCP), 0, 0]);
-    request.extend((1_u32 << TCP_SYN_RECV | 1 << TCP_LISTEN).to_ne_bytes());
+    request.extend(states.to_ne_bytes());
     request.resize(REQUEST_LEN.into(), 0);
     socket.send(&request, 0)?;
-    let (mut pending, mut code) = (0_usize, 0);
+    let mut found = Vec::new();
+    let mut code = 0;
     socket::receive_each(socket, &mut |bytes| {
         let message = NetlinkBuffer::new(bytes);
         let payload = message.payload();
-        let number = |at: usize| payload.get(at..)?.first_chunk().copied();
-        match (message.message_type(), payload.get(1).copied()) {
-            (NLMSG_DONE | NLMSG_ERROR, _) => code = number(0).map_or(0, i32::from_ne_bytes),
-            (_, Some(TCP_LISTEN)) => {
-                let queued = number(QUEUE_OFFSET).map_or(0, u32::from_ne_bytes);
-                pending += usize::try_from(queued).unwrap_or_default();
-            }
-            _ => pending += 1,
+        match message.message_type() {
+            NLMSG_DONE | NLMSG_ERROR => code = field(payload, 0).map_or(0, i32::from_ne_bytes),
+            _ => found.push(payload.to_vec()),
         }
     })?;
     match code {
-        0 => Ok(pending),
+        0 => Ok(found),
         _ => Err(io::Error::from_raw_os_error(-code)),
     }
 }
@@ -88,5 +122,17 @@ mod tests {
         assert_eq!(pending().await, 3);
         let _accepted = listener.accept().unwrap();
         assert_eq!(pending().await, 2);
+
+        let bind = || {
+            Ok([
+                TcpListener::bind("0.0.0.0:80")?,
+                TcpListener::bind("127.0.0.1:81")?,
+            ])
+        };
+        let _open = netns::inside(Arc::clone(&fd), bind).await.unwrap();
+        assert_eq!(
+            listening_ports(fd.try_clone().unwrap()).await.unwrap(),
+            [80]
+        );
     }
 }

@@ -13,7 +13,7 @@ use skep_proto::assignment::AssignedTask;
 use skep_proto::backoff::Backoff;
 use skep_proto::file::{Content, FileId};
 use skep_proto::ids::TaskId;
-use skep_proto::task::{OUT_OF_MEMORY, PAUSED, TaskCondition, TaskState};
+use skep_proto::task::{CLOSED_PORTS, OUT_OF_MEMORY, PAUSED, TaskCondition, TaskState};
 use skep_proto::time::WallTime;
 use tokio::sync::watch;
 
@@ -34,6 +34,7 @@ mod check;
 mod exec;
 mod files;
 mod panic;
+pub(super) mod ports;
 mod prepare;
 pub(crate) mod request;
 pub(super) mod templates;
@@ -67,6 +68,8 @@ pub(crate) struct TaskAssignment {
     pub(crate) task: Arc<AssignedTask>,
     /// Its host-mode ports.
     pub(crate) ports: Vec<HostPort>,
+    /// The targets of all its published TCP ports.
+    pub(crate) targets: Vec<u16>,
     /// The contents of its secrets and configs received so far.
     pub(crate) contents: Contents,
 }
@@ -94,6 +97,7 @@ pub(crate) struct Driver<E, K> {
     pub(crate) wanted: watch::Receiver<DesiredTask>,
     pub(crate) local: Local,
     pub(crate) condition: TaskCondition,
+    pub(crate) port_check: ports::PortCheck,
 }
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
@@ -358,11 +362,17 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         } else {
             self.tools.exec.note(self.id)
         };
-        self.local.note = match (note.as_str(), self.condition.is_paused) {
-            (_, false) => note,
-            ("", true) => PAUSED.to_owned(),
-            (_, true) => format!("{note}; {PAUSED}"),
-        };
+        let parts = [
+            (note.as_str(), !note.is_empty()),
+            (CLOSED_PORTS, self.condition.has_closed_ports),
+            (PAUSED, self.condition.is_paused),
+        ];
+        self.local.note = Vec::from_iter(
+            parts
+                .into_iter()
+                .filter_map(|(text, holds)| holds.then_some(text)),
+        )
+        .join("; ");
     }
 
     async fn exited(&mut self, exit: Exit) {
@@ -399,6 +409,13 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 tokio::time::sleep(THAW_INTERVAL).await;
             }
         };
+        let are_closed = self.condition.has_closed_ports;
+        let order = self
+            .wanted
+            .borrow()
+            .clone()
+            .filter(|order| running && order.task.desired == TaskState::Running);
+        let targets = order.as_ref().map_or(&[][..], |order| &order.targets);
         let exit: Option<Exit> = tokio::select! {
             biased;
             exit = exited => Some(exit),
@@ -410,6 +427,11 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             }
             () = pause_toggled, if running => {
                 self.condition.is_paused = !is_paused;
+                self.renew_note();
+                None
+            }
+            () = Box::pin(self.port_check.toggled(&*exec, id, targets, are_closed)), if order.is_some() => {
+                self.condition.has_closed_ports = !are_closed;
                 self.renew_note();
                 None
             }

@@ -1,5 +1,7 @@
 //! What the evidence does to routing, placement and verdicts, under the real planner.
 
+mod rollouts;
+
 use skep_proto::ids::NetworkId;
 use skep_proto::network::NetworkSpec;
 use skep_proto::rollout::{OutcomeState, Request};

@@ -29,7 +29,7 @@ const STARVED_STREAM_DRAIN: Duration = Duration::from_secs(2);
 /// The failures of a route that are further apart are unrelated.
 const MAX_FAILURE_GAP: Duration = Duration::from_secs(4);
 /// Some programs listen only on loopback.
-pub(super) const LISTEN_ADVICE: &str = "the program must listen there on all addresses (0.0.0.0)";
+pub(crate) const LISTEN_ADVICE: &str = "the program must listen there on all addresses (0.0.0.0)";
 
 /// The last report of a node's proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

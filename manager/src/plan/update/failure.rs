@@ -9,13 +9,14 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
-use super::{Reversal, SlotTasks, revoked};
+use super::{Reversal, SlotTasks, regression, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::routes::requested;
 use crate::plan::routes::sites::withdrawal_warnings;
 use crate::plan::routes::trial::Trial;
-use crate::state::{Change, State, UpdateCondition};
+use crate::state::{Change, STEADY_AFTER, State, UpdateCondition};
 
 /// Crashes that are further apart are unrelated, as in a canary that is held for days.
 const CRASH_WINDOW: Duration = Duration::from_secs(600);
@@ -78,6 +79,9 @@ fn failed(
     if let Trial::Failed(why) = draft.route_trial(service, task) {
         return Some(why);
     }
+    if let Some(why) = regression::failure(draft, service, task, update) {
+        return Some(why);
+    }
     let deadline = update.config.progress_deadline?;
     if times.running.is_some() || task.status.state.ended() {
         return None;
@@ -129,7 +133,8 @@ fn keeps_crashing(draft: &Draft<'_>, service: &Service, task: &Task, update: &Up
     let has_crashed = |task: &Task| {
         let times = state.times(task.id);
         task.template == service.template
-            && task.status.state == TaskState::Failed
+            && (task.status.state == TaskState::Failed
+                || has_left_its_clients(state, service, task))
             && task.status.exit_code.is_some()
             && times.stopping.is_none_or(|at| Some(at) >= times.ended)
             && times
@@ -145,6 +150,14 @@ fn keeps_crashing(draft: &Draft<'_>, service: &Service, task: &Task, update: &Up
         && state
             .tasks_of(service.id)
             .any(|other| other.id != task.id && is_late(other))
+}
+
+/// Whether a server with a published port or a route has exited with 0 soon after its start. A queue worker may do that.
+fn has_left_its_clients(state: &State, service: &Service, task: &Task) -> bool {
+    task.status.state == TaskState::Complete
+        && attempt::is_server(service, task)
+        && attempt::lifetime(state, task).is_some_and(|lifetime| lifetime < STEADY_AFTER)
+        && !(service.spec.ports.is_empty() && requested(state, &service.spec).is_empty())
 }
 
 /// Whether the next plan will find a failure that the update does not list yet.

@@ -11,8 +11,9 @@ use skep_proto::node::NodeState;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
 
-use super::{canary, first_batch};
+use super::{canary, first_batch, regression};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::routes::is_routed;
 use crate::plan::routes::trial::{self, Trial};
@@ -22,6 +23,8 @@ use crate::state::{Change, State};
 
 /// Without a health check, a program with a wrong flag or a missing file is reported as running before it exits.
 const FIRST_START: Duration = Duration::from_secs(1);
+/// Peers probe a node from its first backend on, and report a failure with their next heartbeat.
+const FIRST_PROBE: Duration = Duration::from_millis(2500);
 
 /// In a slot with two tasks desired to run, stops the old one once the new one runs. A task that was started and is no
 /// longer wanted is stopped immediately.
@@ -87,8 +90,28 @@ fn may_exit_at_once(draft: &mut Draft<'_>, service: &Service) -> bool {
         .filter_map(|task| Some((state.times(task.id).running?, task.clone())))
         .min_by_key(|(since, _)| *since);
     oldest.is_some_and(|(since, task)| {
-        !draft.confirms(&task, since.after(FIRST_START.min(update.config.monitor)))
+        let time = if is_first_backend(&draft.state, &task, since) {
+            FIRST_PROBE
+        } else {
+            FIRST_START
+        };
+        !draft.confirms(&task, since.after(time.min(update.config.monitor)))
     })
+}
+
+/// Whether no peer has probed the node of a task before that ran.
+fn is_first_backend(state: &State, task: &Task, since: ClusterTime) -> bool {
+    let was_probed = |other: &Arc<Task>| {
+        !other.attachments.is_empty()
+            && state
+                .times(other.id)
+                .running
+                .is_some_and(|at| at.after(FIRST_PROBE) <= since)
+    };
+    !task.attachments.is_empty()
+        && task
+            .node
+            .is_some_and(|node| !state.tasks_on(node).any(was_probed))
 }
 
 /// Whether the new task of a slot runs, but is not known to serve the requests of its routes.
@@ -126,7 +149,7 @@ pub(in crate::plan) fn is_on_hold(state: &State, service: &Service, task: &Task)
         update.replacing.contains(&task.slot) || update.failed.contains(&task.slot)
     }) && task.template == service.template
         && task.desired <= TaskState::Running
-        && is_routed(state, task)
+        && (is_routed(state, task) || regression::of(state, service, task).is_some())
 }
 
 /// Returns the target revision of a service's last update, or 0 if there was none.

@@ -203,7 +203,7 @@ impl State {
     }
 
     /// Bumps the revision of every network on which this node has an endpoint.
-    fn touch_networks_of(&mut self, id: NodeId) {
+    pub(in crate::state) fn touch_networks_of(&mut self, id: NodeId) {
         let mut networks = self.networks_of(id);
         networks.extend(self.ingress().map(|network| network.id));
         for network in networks {

@@ -129,6 +129,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::pending()
     }
 
+    /// Returns the TCP ports on which the container accepts connections from outside, if that is known.
+    fn listening_ports(&self, _task: TaskId) -> impl Future<Output = Option<Vec<u16>>> + Send {
+        std::future::ready(None)
+    }
+
     /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
@@ -298,6 +303,10 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     fn ended_at_memory_limit(&self, task: TaskId) -> bool {
         self.container(task)
             .is_ok_and(|container| container.ended_at_memory_limit())
+    }
+
+    fn listening_ports(&self, task: TaskId) -> impl Future<Output = Option<Vec<u16>>> + Send {
+        Self::listening_ports(self, task)
     }
 
     fn is_paused(&self, task: TaskId) -> impl Future<Output = bool> + Send {

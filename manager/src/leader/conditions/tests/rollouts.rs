@@ -1,0 +1,199 @@
+//! Updates whose new tasks run, and do not serve.
+
+use skep_proto::spec::{PortSpec, Protocol, PublishMode};
+use skep_proto::task::{CLOSED_PORTS, TaskCondition};
+
+use super::*;
+
+fn publish(spec: &mut ServiceSpec) {
+    spec.ports = vec![PortSpec {
+        protocol: Protocol::Tcp,
+        target: 80,
+        published: None,
+        mode: PublishMode::Ingress,
+        address: None,
+    }];
+}
+
+fn new_task(world: &World) -> Option<Arc<Task>> {
+    let service = world.service("web");
+    let mut tasks = world.state.tasks_of(service.id);
+    tasks
+        .find(|task| task.template == service.template && task.status.state == TaskState::Running)
+        .cloned()
+}
+
+fn await_new_task(world: &mut World) -> Arc<Task> {
+    for _ in 0..30 {
+        if let Some(task) = new_task(world) {
+            return task;
+        }
+        run_heard(world, 1);
+    }
+    panic!("no new task runs");
+}
+
+fn report_ports(world: &mut World, task: &Task, has_closed_ports: bool) {
+    let mut status = task.status.clone();
+    status.message = if has_closed_ports { CLOSED_PORTS } else { "" }.to_owned();
+    let condition = skep_proto::message!(TaskCondition { has_closed_ports });
+    let mut entry = entry_with_operations(vec![Operation::SetTaskCondition(task.id, condition)]);
+    entry.entry.changes.push(Change::Observed {
+        task: task.id,
+        status,
+    });
+    world.apply(entry);
+}
+
+#[test]
+fn an_update_that_only_an_isolated_node_fits_keeps_the_old_task() {
+    for order in [UpdateOrder::StartFirst, UpdateOrder::StopFirst] {
+        for (action, expected) in [
+            (FailureAction::Rollback, OutcomeState::RolledBack),
+            (FailureAction::Pause, OutcomeState::Paused),
+        ] {
+            let mut world = with_web(|spec| {
+                pin(spec, "node-2");
+                spec.update.order = order;
+                spec.update.failure_action = action;
+            });
+            let old = new_task(&world).unwrap().id;
+            isolate(&mut world);
+            world.run(1);
+            world.update("web", |spec| pin(spec, "node-1"));
+            world.run(30);
+            assert_eq!(verdict(&world), expected, "{order:?}");
+            assert_eq!(
+                world.state.task(old).unwrap().desired,
+                TaskState::Running,
+                "{order:?} {action:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_new_task_whose_node_turns_out_to_be_isolated_is_placed_again() {
+    let mut world = with_web(|spec| {
+        pin(spec, "node-2");
+        spec.update.order = UpdateOrder::StartFirst;
+    });
+    world.update("web", |spec| {
+        spec.task.constraints = vec!["node.hostname!=node-2".parse().unwrap()]
+    });
+    assert_eq!(await_new_task(&mut world).node, Some(FIRST));
+    isolate(&mut world);
+    for _ in 0..40 {
+        run_heard(&mut world, 1);
+        assert!(backends(&world).iter().any(|node| *node != 1));
+    }
+    assert_eq!(backends(&world), [3]);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+#[test]
+fn a_new_task_must_listen_if_the_old_one_did() {
+    for (has_listened, opens, expected) in [
+        (true, false, OutcomeState::Paused),
+        (true, true, OutcomeState::Succeeded),
+        (false, false, OutcomeState::Succeeded),
+    ] {
+        let mut world = with_web(|spec| spec.update.order = UpdateOrder::StartFirst);
+        let old = new_task(&world).unwrap();
+        report_ports(&mut world, &old, !has_listened);
+        world.set_image("web", "works-too");
+        let new = await_new_task(&mut world);
+        report_ports(&mut world, &new, true);
+        run_heard(&mut world, 30);
+
+        let is_live = |world: &World, id| {
+            world
+                .state
+                .task(id)
+                .and_then(|task| world.state.endpoint(task))
+                == Some(EndpointState::Live)
+        };
+        assert_eq!(is_live(&world, old.id), has_listened);
+        assert_eq!(is_live(&world, new.id), !has_listened);
+        if opens {
+            report_ports(&mut world, &new, false);
+        }
+        run_heard(&mut world, 40);
+        assert_eq!(verdict(&world), expected);
+        assert_eq!(is_live(&world, old.id), expected == OutcomeState::Paused);
+        assert!(!world.names().contains(&"service-down"));
+    }
+}
+
+#[test]
+fn a_service_that_no_longer_listens_is_down() {
+    let mut world = with_web(|_| {});
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 12);
+    assert!(world.names().contains(&"service-down"));
+}
+
+#[test]
+fn repeated_exits_with_0_fail_only_the_update_of_a_service_with_clients() {
+    for (has_port, expected) in [
+        (true, OutcomeState::Paused),
+        (false, OutcomeState::InProgress),
+    ] {
+        let mut world = with_web(|spec| {
+            spec.mode = Mode::Replicated { replicas: 30 };
+            spec.task.restart.delay = Duration::from_secs(1);
+            if has_port {
+                publish(spec);
+            }
+        });
+        world.set_image("web", "works-too");
+        for _ in 0..2 {
+            world.run(15);
+            let task = new_task(&world).unwrap().id;
+            let mut status = TaskStatus::of(TaskState::Complete, world.facts.wall);
+            status.exit_code = Some(0);
+            world.change(Change::Observed { task, status });
+            world.tick();
+        }
+        assert_eq!(verdict(&world), expected);
+    }
+}
+
+#[test]
+fn a_global_update_that_fits_no_node_is_unschedulable() {
+    let mut world = with_web(|spec| spec.mode = Mode::Global);
+    world.update("web", |spec| spec.task.reservations.memory = 900 << 30);
+    world.run(12);
+    assert_eq!(verdict(&world), OutcomeState::Unschedulable);
+    assert_eq!(backends(&world), [1, 2, 3]);
+}
+
+#[test]
+fn a_deploy_does_not_wait_for_the_daemon_of_a_task_that_serves() {
+    let mut world = with_web(|spec| pin(spec, "node-1"));
+    freeze(&mut world);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+#[test]
+fn a_verdict_waits_until_the_fate_of_a_silent_peer_is_known() {
+    let mut world = World::new();
+    create(&mut world, "db", |spec| pin(spec, "node-1"));
+    create(&mut world, "web", |spec| pin(spec, "node-2"));
+    world.heard.0.insert(FIRST, world.facts.now);
+    world.run(2);
+    assert_eq!(verdict(&world), OutcomeState::Verifying);
+
+    world.turn(1, NodeState::Down);
+    world.run(10);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+    let (outcome, _) = plan::outcome(
+        &world.state,
+        &world.service("web"),
+        Request::NEWEST,
+        world.facts.now,
+    );
+    assert!(outcome.reason.contains("cannot reach db"));
+}
