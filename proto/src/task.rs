@@ -31,8 +31,10 @@ pub struct TaskCondition {
     pub lost_process: bool,
     /// Its program was killed at the memory limit.
     pub ended_at_memory_limit: bool,
-    /// It has listened on none of its published TCP ports, or only on a loopback address.
+    /// It listens on none of its published TCP ports, or only on a loopback address.
     pub has_closed_ports: bool,
+    /// It has listened there. Now the ports are closed, or their queues never get shorter.
+    pub has_stopped_accepting: bool,
 }
 
 /// A task as stored in the cluster state.

@@ -480,6 +480,10 @@ fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions
         let task = wire::id(id, "conditions.closed_ports")?;
         conditions.entry(task).or_default().has_closed_ports = true;
     }
+    for id in &message.stopped_accepting {
+        let task = wire::id(id, "conditions.stopped_accepting")?;
+        conditions.entry(task).or_default().has_stopped_accepting = true;
+    }
     Ok(conditions)
 }
 

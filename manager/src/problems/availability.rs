@@ -36,6 +36,10 @@ pub(super) fn is_down(report: &mut Report<'_>, service: &Service, all_crash: boo
 /// Runs after the rules that know a more specific cause.
 pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     let state = report.state;
+    if accepts_nothing(report, service) {
+        return;
+    }
+
     let mut impaired = None;
     for task in state.tasks_of(service.id) {
         let serving = state.serving(task);
@@ -76,6 +80,46 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotT
                 "",
             );
     }
+}
+
+/// Reports a service whose tasks have all stopped accepting connections. One that still listens may only be overloaded.
+fn accepts_nothing(report: &mut Report<'_>, service: &Service) -> bool {
+    let state = report.state;
+    let serving = || {
+        state
+            .tasks_of(service.id)
+            .filter(|task| state.serving(task) != Serving::No)
+    };
+    if report.has_critical_problem()
+        || serving().next().is_none()
+        || !serving().all(|task| {
+            state
+                .task_condition(task.id, &task.status)
+                .has_stopped_accepting
+        })
+    {
+        return false;
+    }
+
+    let are_closed = serving().all(|task| state.has_closed_ports(task));
+    let (kind, cause) = match are_closed {
+        true => (
+            kind::SERVICE_DOWN,
+            "its tasks run, but no longer listen on a published port",
+        ),
+        false => (
+            kind::SERVICE_IMPAIRED,
+            "its tasks hang or are overloaded: connections wait to be accepted",
+        ),
+    };
+    report
+        .add(kind, Subject::Service(service), cause)
+        .critical_if(are_closed)
+        .advise(
+            "a health check would restart them; to find the cause",
+            &format!("skep service logs {}", service.spec.name),
+        );
+    true
 }
 
 fn is_listed(report: &mut Report<'_>, impairment: Impairment) -> bool {

@@ -88,6 +88,7 @@ pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::Task
     stored::TaskCondition {
         task: task.to_bytes(),
         closed_ports: condition.has_closed_ports,
+        stopped_accepting: condition.has_stopped_accepting,
         paused: condition.is_paused,
         lost_process: condition.lost_process,
         ended_at_memory_limit: condition.ended_at_memory_limit,
@@ -99,6 +100,7 @@ pub(super) fn read_task(
 ) -> Result<(TaskId, TaskCondition), WireError> {
     let condition = message!(TaskCondition {
         has_closed_ports: record.closed_ports,
+        has_stopped_accepting: record.stopped_accepting,
         is_paused: record.paused,
         lost_process: record.lost_process,
         ended_at_memory_limit: record.ended_at_memory_limit

@@ -36,25 +36,12 @@ impl State {
                     .kept(other.template)
                     .is_none_or(|old| old.spec.ports == service.spec.ports)
         };
-        // Versions before the previous one do not count.
-        let from = || {
-            service
-                .update
-                .as_ref()
-                .and_then(|update| service.kept(update.from))
-        };
-        let is_comparable = |other: &Task| {
-            other.template == task.template
-                || from()
-                    .zip(service.templates.get(&other.template))
-                    .is_some_and(|(from, spec)| from.spec.task == **spec)
-        };
         task.status.state == TaskState::Running
             && self.has_closed_ports(task)
             && self.supports(ClusterFeature::Conditions)
             && self
                 .tasks_in(task.service, task.slot)
-                .any(|other| has_listened(other) && is_comparable(other))
+                .any(|other| has_listened(other))
     }
 
     /// Whether the predecessor of a task with closed ports still takes its connections.

@@ -2,6 +2,7 @@
 //!
 //! A request that only waits is no evidence, because it may be a long poll.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use http::StatusCode;
@@ -24,7 +25,7 @@ pub(crate) struct Waiting<'a> {
 impl Waiting<'_> {
     pub fn end(mut self) {
         self.since = None;
-        self.backend.sample.reset_abandoned();
+        self.backend.sample.abandoned.store(0, Relaxed);
     }
 }
 
@@ -33,12 +34,18 @@ impl Drop for Waiting<'_> {
         if self
             .since
             .is_some_and(|since| since.elapsed() >= MIN_ABANDONED)
-            && self.backend.sample.count_abandoned() >= MIN_CLIENTS
         {
-            let task = &self.backend.endpoint.task;
-            let cause = format!("task {task}: clients give up before it responds");
-            self.metrics
-                .note_failure(StatusCode::GATEWAY_TIMEOUT, cause);
+            self.backend.sample.abandoned.fetch_add(1, Relaxed);
+            report(self.backend, self.metrics);
         }
+    }
+}
+
+/// Notes a failure of the route if the task hangs. Call it also while the next client waits.
+pub(crate) fn report(backend: &Backend, metrics: &RouteMetrics) {
+    if backend.sample.abandoned.load(Relaxed) >= MIN_CLIENTS {
+        let task = &backend.endpoint.task;
+        let cause = format!("task {task}: clients give up before it responds");
+        metrics.note_failure(StatusCode::GATEWAY_TIMEOUT, cause);
     }
 }

@@ -127,6 +127,16 @@ impl Balancer {
             .lease()
     }
 
+    /// Returns the backends for which a request waits.
+    pub fn awaited(&self) -> Vec<Arc<Backend>> {
+        let targets = self.targets.load();
+        let backends = targets.iter().map(|target| &target.backend);
+        backends
+            .filter(|backend| backend.owes_response())
+            .cloned()
+            .collect()
+    }
+
     /// Starts a connection to the next backend, unless one accepts connections. Returns for how long none has.
     pub fn probe(&self, device: Option<&str>) -> Option<Duration> {
         let targets = self.targets.load();

@@ -164,6 +164,9 @@ impl Proxy {
 
     fn failures(&self) -> BTreeMap<String, v2::RouteFailure> {
         let failures = self.entries.iter().filter_map(|(url, entry)| {
+            for backend in entry.balancer.awaited() {
+                crate::abandoned::report(&backend, &entry.metrics);
+            }
             let failure = entry.metrics.last_failure()?;
             let failure = message!(v2::RouteFailure {
                 status: failure.status.as_u16().into(),

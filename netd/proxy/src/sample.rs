@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::AtomicU32;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -54,19 +53,10 @@ pub(crate) struct Sample {
     seconds: Mutex<VecDeque<Counts>>,
     watched: Mutex<Vec<Weak<ResponseTimer>>>,
     /// The clients that have given up since the last response.
-    abandoned: AtomicU32,
+    pub abandoned: AtomicU32,
 }
 
 impl Sample {
-    /// Adds a client that has given up, and returns their number.
-    pub fn count_abandoned(&self) -> u32 {
-        self.abandoned.fetch_add(1, Relaxed).saturating_add(1)
-    }
-
-    pub fn reset_abandoned(&self) {
-        self.abandoned.store(0, Relaxed);
-    }
-
     /// Call it once a second.
     pub fn tick(&self) {
         self.watched.lock().retain(|timer| timer.strong_count() > 0);

@@ -35,20 +35,23 @@ pub async fn pending_connections(ns: OwnedFd) -> io::Result<usize> {
     Ok(usize::try_from(pending.fold(0, u32::saturating_add)).unwrap_or_default())
 }
 
-/// Returns the TCP ports that are open in a network namespace, other than on a loopback address.
+/// Returns the TCP ports that are open in a network namespace, other than on a loopback address, with the lengths of
+/// their queues.
 ///
 /// # Errors
 /// Fails if the kernel lacks `CONFIG_INET_TCP_DIAG`.
-pub async fn listening_ports(ns: OwnedFd) -> io::Result<Vec<u16>> {
+pub async fn listening_ports(ns: OwnedFd) -> io::Result<Vec<(u16, u32)>> {
     let sockets = list(ns, 1 << TCP_LISTEN).await?;
     let ports = sockets.iter().filter_map(|payload| {
         let address = match i32::from(*payload.first()?) {
             libc::AF_INET => IpAddr::from(field::<4>(payload, ADDRESS_OFFSET)?),
             _ => Ipv6Addr::from(field::<16>(payload, ADDRESS_OFFSET)?).to_canonical(),
         };
-        field(payload, PORT_OFFSET).filter(|_| !address.is_loopback())
+        let port = u16::from_be_bytes(field(payload, PORT_OFFSET)?);
+        let queued = u32::from_ne_bytes(field(payload, QUEUE_OFFSET)?);
+        (!address.is_loopback()).then_some((port, queued))
     });
-    Ok(ports.map(u16::from_be_bytes).collect())
+    Ok(ports.collect())
 }
 
 fn field<const N: usize>(payload: &[u8], offset: usize) -> Option<[u8; N]> {
@@ -132,7 +135,7 @@ mod tests {
         let _open = netns::inside(Arc::clone(&fd), bind).await.unwrap();
         assert_eq!(
             listening_ports(fd.try_clone().unwrap()).await.unwrap(),
-            [80]
+            [(80, 0)]
         );
     }
 }

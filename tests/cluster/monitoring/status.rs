@@ -367,3 +367,42 @@ fn updates_jobs_and_a_change_of_leader_are_no_problems() {
             == ["succeeded", "running", "running"]
     });
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_server_that_hangs_or_closes_its_published_port_is_listed() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    import_busybox(&cluster);
+    let create = "skep service create --name app -p 8080:80 --stop-signal KILL --update-monitor 2s";
+    shell(
+        &cluster,
+        &format!("{create} {BOX} sh -c 'httpd -f & echo $! >/pid; sleep 999'"),
+    );
+    let task = cluster.skep_ok(ON, "service ps -q app");
+    let signal = |name| {
+        shell(
+            &cluster,
+            &format!(
+                "skep task exec {} sh -c 'kill -{name} $(cat /pid)'",
+                task.trim()
+            ),
+        )
+    };
+
+    signal("STOP");
+    let address = (cluster.lab.address(ON).unwrap(), 8080);
+    let _client = cluster
+        .lab
+        .in_network("outside", move || TcpStream::connect(address))
+        .unwrap()
+        .unwrap();
+    cluster.until("it hangs", || {
+        find(&cluster, ON, "service-impaired").is_some()
+    });
+    signal("CONT");
+    cluster.until("all is well", || status(&cluster, ON).0 == 0);
+    signal("KILL");
+    cluster.until("it is down", || {
+        find(&cluster, ON, "service-down").is_some()
+    });
+}

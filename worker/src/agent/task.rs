@@ -365,6 +365,10 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         let parts = [
             (note.as_str(), !note.is_empty()),
             (CLOSED_PORTS, self.condition.has_closed_ports),
+            (
+                "it has stopped accepting connections",
+                self.condition.has_stopped_accepting,
+            ),
             (PAUSED, self.condition.is_paused),
         ];
         self.local.note = Vec::from_iter(
@@ -409,7 +413,6 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 tokio::time::sleep(THAW_INTERVAL).await;
             }
         };
-        let are_closed = self.condition.has_closed_ports;
         let order = self
             .wanted
             .borrow()
@@ -430,8 +433,9 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 self.renew_note();
                 None
             }
-            () = Box::pin(self.port_check.toggled(&*exec, id, targets, are_closed)), if order.is_some() => {
-                self.condition.has_closed_ports = !are_closed;
+            found = Box::pin(self.port_check.next(&*exec, id, targets)), if !targets.is_empty() => {
+                self.condition.has_closed_ports = found.are_closed;
+                self.condition.has_stopped_accepting = found.has_stopped;
                 self.renew_note();
                 None
             }

@@ -362,7 +362,7 @@ impl<S: Source + 'static> ContainerManager<S> {
         queue::pending(pid).await
     }
 
-    pub(crate) async fn listening_ports(&self, task: TaskId) -> Option<Vec<u16>> {
+    pub(crate) async fn listening_ports(&self, task: TaskId) -> Option<Vec<(u16, u32)>> {
         let pid = self.container(task).ok()?.pid()?;
         let ns = std::fs::File::open(format!("/proc/{pid}/ns/net")).ok()?;
         skep_netd::kernel::listening_ports(ns.into()).await.ok()

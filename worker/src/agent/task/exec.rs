@@ -129,8 +129,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::pending()
     }
 
-    /// Returns the TCP ports on which the container accepts connections from outside, if that is known.
-    fn listening_ports(&self, _task: TaskId) -> impl Future<Output = Option<Vec<u16>>> + Send {
+    /// Returns the TCP ports that the container has open to the outside, with the lengths of their queues.
+    fn listening_ports(
+        &self,
+        _task: TaskId,
+    ) -> impl Future<Output = Option<Vec<(u16, u32)>>> + Send {
         std::future::ready(None)
     }
 
@@ -305,7 +308,10 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
             .is_ok_and(|container| container.ended_at_memory_limit())
     }
 
-    fn listening_ports(&self, task: TaskId) -> impl Future<Output = Option<Vec<u16>>> + Send {
+    fn listening_ports(
+        &self,
+        task: TaskId,
+    ) -> impl Future<Output = Option<Vec<(u16, u32)>>> + Send {
         Self::listening_ports(self, task)
     }
 

@@ -1,4 +1,4 @@
-//! Finds out whether a running task listens on one of its published TCP ports.
+//! Finds out whether a running task accepts connections on one of its published TCP ports.
 
 use std::time::Duration;
 
@@ -10,10 +10,12 @@ use tokio::time::{Instant, sleep_until};
 use super::TaskRuntime;
 
 /// Most programs listen by then, and cause no report. An update stops no old task in the first second.
-const INTERVAL: Duration = Duration::from_millis(400);
-/// Checks after which a port is probably not meant to be open.
-const QUICK_CHECKS: u32 = 150;
+const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 const SLOW_INTERVAL: Duration = Duration::from_secs(5);
+/// Failed checks in a row after which a program is not just reloading or busy.
+const LASTING_FAILURES: u32 = 15;
+/// Those after which no change is expected soon.
+const MAX_QUICK_CHECKS: u32 = 150;
 
 pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     let own = view
@@ -23,45 +25,112 @@ pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     own.map(|port| port.target).collect()
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct Finding {
+    pub(super) are_closed: bool,
+    /// It did accept connections. Its ports are closed now, or their queues never get shorter.
+    pub(super) has_stopped: bool,
+}
+
 #[derive(Default)]
 pub(crate) struct PortCheck {
-    /// The ports of which one was found open. They are not checked again.
-    open: Vec<u16>,
+    finding: Finding,
+    /// The ports when one of them first was open.
+    opened: Vec<u16>,
+    queued: u32,
+    failures: u32,
     due: Option<Instant>,
-    checks: u32,
 }
 
 impl PortCheck {
-    /// Waits until `are_closed` is wrong for these ports. Cancel safe.
-    pub(super) async fn toggled(
+    /// Waits for a new finding. Cancel safe.
+    pub(super) async fn next(
         &mut self,
         exec: &impl TaskRuntime,
         task: TaskId,
         ports: &[u16],
-        are_closed: bool,
-    ) {
-        while self.open != ports || are_closed {
-            let interval = if self.checks < QUICK_CHECKS {
-                INTERVAL
-            } else {
-                SLOW_INTERVAL
-            };
-            sleep_until(*self.due.get_or_insert_with(|| Instant::now() + interval)).await;
-            let listening = exec.listening_ports(task).await;
-            self.due = None;
-            self.checks = self.checks.saturating_add(1);
-
-            let is_open = match listening {
-                Some(found) => ports.is_empty() || ports.iter().any(|port| found.contains(port)),
-                None => !are_closed,
-            };
-            if is_open {
-                self.open = ports.to_vec();
+    ) -> Finding {
+        let before = self.finding;
+        while self.finding == before {
+            sleep_until(
+                *self
+                    .due
+                    .get_or_insert_with(|| Instant::now() + QUICK_INTERVAL),
+            )
+            .await;
+            if let Some(listeners) = exec.listening_ports(task).await {
+                self.record(ports, &listeners);
             }
-            if is_open == are_closed {
-                return;
-            }
+            let is_in_doubt = (1..MAX_QUICK_CHECKS).contains(&self.failures);
+            self.due = Some(
+                Instant::now()
+                    + if is_in_doubt {
+                        QUICK_INTERVAL
+                    } else {
+                        SLOW_INTERVAL
+                    },
+            );
         }
-        std::future::pending().await
+        self.finding
+    }
+
+    fn record(&mut self, ports: &[u16], listeners: &[(u16, u32)]) {
+        // An update publishes the ports of its new tasks while old ones still run.
+        let own = listeners
+            .iter()
+            .filter(|(port, _)| ports.contains(port) || self.opened.contains(port));
+        let queued = own.map(|(_, queued)| *queued).reduce(u32::saturating_add);
+        if queued.is_some() && self.opened.is_empty() {
+            self.opened = ports.to_vec();
+        }
+
+        let accepts = queued.is_some_and(|queued| queued == 0 || queued < self.queued);
+        self.failures = if accepts {
+            0
+        } else {
+            self.failures.saturating_add(1)
+        };
+        if queued.is_some() && self.finding.are_closed {
+            self.failures = 0;
+        }
+        self.queued = queued.unwrap_or_default();
+
+        let has_stopped = !self.opened.is_empty() && self.failures >= LASTING_FAILURES;
+        self.finding = Finding {
+            are_closed: queued.is_none() && (self.opened.is_empty() || has_stopped),
+            has_stopped,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_has_listened_gets_time_before_it_is_reported() {
+        let mut check = PortCheck::default();
+        for (listener, times, are_closed, has_stopped) in [
+            ((81, 0), 20, true, false),
+            ((80, 2), 1, false, false),
+            ((80, 3), 14, false, false),
+            ((80, 3), 1, false, true),
+            ((80, 2), 1, false, false),
+            ((81, 0), 14, false, false),
+            ((81, 0), 1, true, true),
+            ((80, 0), 1, false, false),
+        ] {
+            for _ in 0..times {
+                check.record(&[80], &[listener]);
+            }
+            assert_eq!(
+                check.finding,
+                Finding {
+                    are_closed,
+                    has_stopped
+                },
+                "{listener:?} {times}"
+            );
+        }
     }
 }

@@ -1,7 +1,7 @@
 //! Updates whose new tasks run, and do not serve.
 
 use skep_proto::spec::{PortSpec, Protocol, PublishMode};
-use skep_proto::task::{CLOSED_PORTS, TaskCondition};
+use skep_proto::task::TaskCondition;
 
 use super::*;
 
@@ -34,9 +34,16 @@ fn await_new_task(world: &mut World) -> Arc<Task> {
 }
 
 fn report_ports(world: &mut World, task: &Task, has_closed_ports: bool) {
+    report(
+        world,
+        task,
+        skep_proto::message!(TaskCondition { has_closed_ports }),
+    );
+}
+
+fn report(world: &mut World, task: &Task, condition: TaskCondition) {
     let mut status = task.status.clone();
-    status.message = if has_closed_ports { CLOSED_PORTS } else { "" }.to_owned();
-    let condition = skep_proto::message!(TaskCondition { has_closed_ports });
+    status.message = format!("{condition:?}");
     let mut entry = entry_with_operations(vec![Operation::SetTaskCondition(task.id, condition)]);
     entry.entry.changes.push(Change::Observed {
         task: task.id,
@@ -133,6 +140,36 @@ fn a_service_that_no_longer_listens_is_down() {
     report_ports(&mut world, &new, true);
     run_heard(&mut world, 12);
     assert!(world.names().contains(&"service-down"));
+}
+
+#[test]
+fn a_second_version_that_does_not_listen_fails_too() {
+    let mut world = with_web(|spec| spec.update.order = UpdateOrder::StartFirst);
+    let old = new_task(&world).unwrap().id;
+    for image in ["works-too", "works-again"] {
+        world.set_image("web", image);
+        let new = await_new_task(&mut world);
+        report_ports(&mut world, &new, true);
+        run_heard(&mut world, 70);
+        assert_eq!(verdict(&world), OutcomeState::Paused);
+        assert_eq!(world.state.task(old).unwrap().desired, TaskState::Running);
+    }
+}
+
+#[test]
+fn a_service_that_stops_accepting_is_down_only_with_closed_ports() {
+    for (has_closed_ports, expected) in [(true, "service-down"), (false, "service-impaired")] {
+        let mut world = with_web(|_| {});
+        let task = new_task(&world).unwrap();
+        let condition = skep_proto::message!(TaskCondition {
+            has_closed_ports,
+            has_stopped_accepting: true
+        });
+        report(&mut world, &task, condition);
+        world.run(2);
+        assert_eq!(world.names(), [expected]);
+        assert_eq!(world.state.reloaded(), world.state);
+    }
 }
 
 #[test]
