@@ -266,6 +266,7 @@ impl Control {
                 .filter_map(|(_, it)| reports.unconnected(state, it, 0))
                 .filter(|it| it.state == OutcomeState::Failed);
             let unreachable = reports.unreachable(state, self.store.now());
+            warnings.extend(crate::plan::routes::proxies::isolation_warning(state));
             warnings.extend(unreachable.chain(unconnected).map(|it| it.reason));
             let down = state
                 .nodes()

@@ -17,7 +17,7 @@ use skep_proto::time::ClusterTime;
 use super::heard::{LastHeard, POLL_INTERVAL};
 use super::orchestrate::{self, Claim, claim};
 use super::stop::{Conditions, Guard, Refusal};
-use super::{attempt, fence, filter, restart, silent_peers, update};
+use super::{attempt, fence, filter, restart, routes, silent_peers, update};
 use crate::state::slot_volumes::written_names;
 use crate::state::{Serving, State};
 
@@ -78,7 +78,9 @@ pub(crate) fn confirmed_outcome(
         }
         // Clients print the reason of a success as a warning.
         OutcomeState::Succeeded => outcome.reason.extend(
-            closed_ports(state, service).or_else(|| silent_peers::final_warning(state, service)),
+            closed_ports(state, service)
+                .or_else(|| silent_peers::final_warning(state, service))
+                .or_else(|| isolated_proxy(state, service)),
         ),
         OutcomeState::Paused if lacks_place(state, service, now) => {
             outcome.state = OutcomeState::Unschedulable
@@ -86,6 +88,12 @@ pub(crate) fn confirmed_outcome(
         _ => {}
     }
     (outcome, survey.wake_at)
+}
+
+fn isolated_proxy(state: &State, service: &Service) -> Option<String> {
+    state.conditions().next()?;
+    routes::requested(state, &service.spec).first()?;
+    routes::proxies::isolation_warning(state)
 }
 
 fn closed_ports(state: &State, service: &Service) -> Option<String> {

@@ -66,11 +66,7 @@ pub(crate) fn causes(state: &State, problems: &[Problem]) -> Vec<Option<usize>> 
 /// Returns the nodes that may be to blame for a problem of another object.
 fn faulty_nodes(state: &State, problem: &Problem) -> Vec<NodeId> {
     let id = &problem.key.object_id;
-    let is_isolated = |node: &NodeId| {
-        state
-            .condition(*node)
-            .is_some_and(|condition| condition.isolated.is_some())
-    };
+    let is_isolated = |node: &NodeId| state.is_isolated(*node);
 
     if is_among(problem, OF_SERVICE)
         && let Ok(service) = id.parse()

@@ -198,6 +198,11 @@ impl State {
         self.conditions.get(&node).map(AsRef::as_ref)
     }
 
+    pub(crate) fn is_isolated(&self, node: NodeId) -> bool {
+        self.condition(node)
+            .is_some_and(|condition| condition.isolated.is_some())
+    }
+
     pub(crate) fn conditions(&self) -> impl Iterator<Item = (NodeId, &Arc<NodeCondition>)> {
         self.conditions
             .iter()

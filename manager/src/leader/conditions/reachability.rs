@@ -8,6 +8,7 @@ use skep_proto::time::ClusterTime;
 
 use super::{Conditions, responds};
 use crate::decision::{Decisions, Observations};
+use crate::plan::Unresponsive;
 use crate::plan::probes::FaultyPaths;
 use crate::state::{Serving, State};
 
@@ -75,7 +76,8 @@ impl Memory {
             let last = earlier.get(&node).copied().unwrap_or(now);
             if condition.isolated.is_some()
                 && now.since(last) < RETRY_AFTER
-                && !is_probed(state, node)
+                && (!is_probed(state, node)
+                    || paths.count(node) == 0 && has_late_path(state, observed, node))
             {
                 self.blamed.entry(node).or_insert(last);
                 decisions.wake(last.after(RETRY_AFTER));
@@ -95,6 +97,19 @@ impl Memory {
             }
         }
     }
+}
+
+/// Whether a faulty path of a node does not count only because a heartbeat is late. That is no repair.
+fn has_late_path(state: &State, observed: &Observations, node: NodeId) -> bool {
+    let is_late = |end| {
+        !state.is_down(end) && observed.unresponsive.get(&end) == Some(&Unresponsive::Overdue)
+    };
+    let paths = FaultyPaths::of(
+        &observed.probes,
+        &|report| report.unreached(state).collect(),
+        &|end| is_late(end) || responds(state, observed, end),
+    );
+    paths.peers(node).any(|peer| is_late(peer) || is_late(node))
 }
 
 /// Whether probes go to or from a node. All nodes probe the tasks on the ingress network.

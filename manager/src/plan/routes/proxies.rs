@@ -257,10 +257,11 @@ impl ProxyReports {
         })
     }
 
-    /// A proxy that has not connected to any task of a route, in reports from the log index `since` on.
+    /// A proxy that has not connected to any task of a route, in reports from the log index `since` on. That of an
+    /// isolated node says nothing about the tasks.
     pub(crate) fn unconnected(&self, state: &State, route: &Route, since: u64) -> Option<Outcome> {
         let url = route.url();
-        proxy_nodes(state).find_map(|node| {
+        proxy_nodes(state).filter(|node| !state.is_isolated(node.id)).find_map(|node| {
             let report = self.nodes.get(&node.id).filter(|it| it.index >= since)?;
             let own = report.unconnected.get(&url);
             let own = own.map(|seconds| (seconds, url.clone(), route.port));
@@ -282,6 +283,14 @@ impl ProxyReports {
             Some(waiting_or_failed(is_overdue, reason))
         })
     }
+}
+
+pub(crate) fn isolation_warning(state: &State) -> Option<String> {
+    let node = proxy_nodes(state).find(|node| state.is_isolated(node.id))?;
+    Some(format!(
+        "the proxy on node {} reaches no task on another node; to find the cause: skep network doctor",
+        node.description.hostname
+    ))
 }
 
 fn waiting_or_failed(is_overdue: bool, reason: String) -> Outcome {

@@ -12,7 +12,7 @@ use skep_proto::task::{Task, TaskState};
 use super::failure;
 use crate::plan::draft::Draft;
 use crate::plan::routes::proxies::LISTEN_ADVICE;
-use crate::plan::{filter, orchestrate, stop};
+use crate::plan::{data, filter, orchestrate, stop};
 use crate::state::{Impairment, Serving, State};
 
 /// A node that is found unreachable within this time of a task's start probably was so before.
@@ -40,9 +40,10 @@ pub(in crate::plan) fn of(state: &State, service: &Service, task: &Task) -> Opti
     newly_cut_off(state, task)
         .map(Regression::CutOff)
         .or_else(|| {
-            state
-                .has_stopped_listening(service, task)
-                .then_some(Regression::ClosedPorts)
+            // A database may migrate for any time before it listens, and a rollback would interrupt that.
+            (state.has_stopped_listening(service, task)
+                && !data::has_local_data(&service.spec.task))
+            .then_some(Regression::ClosedPorts)
         })
 }
 

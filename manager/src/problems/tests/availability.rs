@@ -309,3 +309,27 @@ fn a_problem_has_no_gap_when_a_task_that_never_ran_is_given_up_with_its_node() {
     }
     assert_eq!(world.state.tasks().count(), 2);
 }
+
+#[test]
+fn the_proxy_of_an_isolated_node_fails_no_deploy() {
+    let mut world = World::new();
+    report_proxy(&mut world, 1, |report, url| {
+        report.unconnected = [(url, 99)].into()
+    });
+    let routes = crate::plan::routes::requested(&world.state, &world.service("app").spec);
+    let objects = |world: &World| {
+        world
+            .facts
+            .proxies
+            .unconnected(&world.state, &routes[0], 0)
+            .is_some()
+    };
+    assert!(objects(&world));
+
+    for peer in [2, 3] {
+        world.probes(peer).unreachable = vec![NodeId::new(1)];
+    }
+    world.run(10);
+    assert!(!objects(&world));
+    assert!(crate::plan::routes::proxies::isolation_warning(&world.state).is_some());
+}

@@ -1,6 +1,6 @@
 //! Updates whose new tasks run, and do not serve.
 
-use skep_proto::spec::{PortSpec, Protocol, PublishMode};
+use skep_proto::spec::{Mount, MountSource, PortSpec, Propagation, Protocol, PublishMode};
 use skep_proto::task::TaskCondition;
 
 use super::*;
@@ -233,4 +233,43 @@ fn a_verdict_waits_until_the_fate_of_a_silent_peer_is_known() {
         world.facts.now,
     );
     assert!(outcome.reason.contains("cannot reach db"));
+}
+
+#[test]
+fn a_late_heartbeat_does_not_end_an_isolation() {
+    let mut world = with_web(|spec| pin(spec, "node-1"));
+    isolate(&mut world);
+    world.run(2);
+    world
+        .facts
+        .unresponsive
+        .insert(FIRST, Unresponsive::Overdue);
+    world.run(2);
+    assert!(world.state.is_isolated(FIRST));
+}
+
+#[test]
+fn a_task_with_data_is_not_rolled_back_before_it_listens() {
+    let mut world = with_web(|spec| {
+        pin(spec, "node-1");
+        spec.update.failure_action = FailureAction::Rollback;
+        spec.task.container.mounts.push(Mount {
+            source: MountSource::Bind {
+                path: "/srv/db".to_owned(),
+                propagation: Propagation::default(),
+                recursive: true,
+            },
+            target: "/data".to_owned(),
+            read_only: false,
+        });
+    });
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 90);
+    assert_eq!(
+        world.state.task(new.id).unwrap().desired,
+        TaskState::Running
+    );
+    assert!(world.names().contains(&"service-down"));
 }
