@@ -31,9 +31,19 @@ pub enum HolderState {
     Unheard,
 }
 
-/// Returns the nodes that have `image`, except the requesting node.
+/// Returns the nodes that have `image`, except the requesting node. One that keeps going down is the last resort.
 pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId) -> Vec<Holder> {
-    let others = state.nodes().filter(|node| node.id != requester);
+    let is_steady = |id| {
+        state
+            .condition(id)
+            .is_none_or(|condition| condition.unsteady.is_none())
+    };
+    let has_steady_holder = seen.nodes.iter().any(|(id, heard)| {
+        *id != requester && heard.images.contains(&image) && !state.is_down(*id) && is_steady(*id)
+    });
+    let others = state
+        .nodes()
+        .filter(|node| node.id != requester && (is_steady(node.id) || !has_steady_holder));
     let found = others.filter_map(|node| {
         let heard = seen.nodes.get(&node.id);
         let holds = heard.is_some_and(|heard| heard.images.contains(&image));

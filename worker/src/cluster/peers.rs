@@ -115,16 +115,30 @@ impl Peers {
             let first = rand::random_range(0..holders.len());
             holders.rotate_left(first);
         }
+        let stalled = self.kept.stalled();
+        holders.sort_by_key(|holder| Some(*holder) == stalled);
+        // After one stall, this node's own link may be the slow one.
+        let patience = if holders.len() > 1 && stalled.is_none() {
+            RESPONSE_TIMEOUT
+        } else {
+            CHUNK_TIMEOUT
+        };
+
         for address in holders {
-            let result =
-                tokio::time::timeout(RESPONSE_TIMEOUT, self.ask_one(address, digest, offset));
+            let result = tokio::time::timeout(
+                RESPONSE_TIMEOUT,
+                self.ask_one(address, digest, offset, patience),
+            );
             last = match result.await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => io::Error::new(error.kind(), format!("{address}: {error}")),
-                Err(_) => io::Error::new(
-                    io::ErrorKind::TimedOut,
-                    format!("{address} does not answer"),
-                ),
+                Err(_) => {
+                    self.kept.set_stalled(address);
+                    io::Error::new(
+                        io::ErrorKind::TimedOut,
+                        format!("{address} does not answer"),
+                    )
+                }
             };
         }
         Err(last)
@@ -135,6 +149,7 @@ impl Peers {
         address: SocketAddr,
         digest: Digest,
         offset: u64,
+        patience: Duration,
     ) -> io::Result<BlobStream> {
         let mut client = match self.kept.connection(address) {
             Some(client) => client,
@@ -144,7 +159,7 @@ impl Peers {
         let response = client.fetch(v1::FetchRequest { digest, offset }).await;
         let response = response.map_err(status_error)?;
         let back = (self.kept.clone(), address, client);
-        Ok(chunks(response.into_inner(), back))
+        Ok(chunks(response.into_inner(), back, patience))
     }
 }
 
@@ -152,10 +167,11 @@ impl Peers {
 fn chunks(
     response: tonic::Streaming<v1::BlobChunk>,
     back: (PeerCache, SocketAddr, Client),
+    patience: Duration,
 ) -> BlobStream {
-    let bytes = stream::unfold(Some((response, back)), |open| async move {
+    let bytes = stream::unfold(Some((response, back)), move |open| async move {
         let (mut chunks, back) = open?;
-        match tokio::time::timeout(CHUNK_TIMEOUT, chunks.message()).await {
+        match tokio::time::timeout(patience, chunks.message()).await {
             Ok(Ok(Some(chunk))) => Some((Ok(chunk.bytes), Some((chunks, back)))),
             Ok(Ok(None)) => {
                 let (kept, address, client) = back;
@@ -163,7 +179,11 @@ fn chunks(
                 None
             }
             Ok(Err(status)) => Some((Err(status_error(status)), None)),
-            Err(_) => Some((Err(io::ErrorKind::TimedOut.into()), None)),
+            Err(_) => {
+                let (kept, address, _) = back;
+                kept.set_stalled(address);
+                Some((Err(io::ErrorKind::TimedOut.into()), None))
+            }
         }
     });
     bytes.boxed()

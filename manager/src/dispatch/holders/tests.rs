@@ -88,3 +88,18 @@ fn a_node_that_has_not_reported_to_a_new_leader_may_be_a_holder() {
     let nothing = Some(BTreeSet::new());
     check(NodeState::Down, nothing, Some(HolderState::Unheard));
 }
+
+#[test]
+fn a_holder_that_keeps_going_down_is_the_last_resort() {
+    let mut world = crate::problems::tests::world::World::new();
+    world.flap(3);
+    let mut seen = Liveness::default();
+    for number in [3, 2] {
+        seen.nodes.entry(NodeId::new(number)).or_default().images = Arc::new([IMAGE].into());
+        let found = holders(&world.state, &seen, IMAGE, NodeId::new(1));
+        assert_eq!(
+            Vec::from_iter(found.into_iter().map(|holder| holder.name)),
+            [format!("node-{number}")]
+        );
+    }
+}

@@ -18,6 +18,9 @@ const CACHE_TTL: Duration = Duration::from_secs(2);
 /// Maximum number of cached connections: the number of layers that a node fetches in parallel.
 const MAX_CONNECTIONS: usize = 6;
 
+/// How long a holder that has stalled is asked last.
+const STALL_MEMORY: Duration = Duration::from_secs(60);
+
 /// The cache; clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct PeerCache(Arc<Mutex<Inner>>);
@@ -26,6 +29,7 @@ pub(super) struct PeerCache(Arc<Mutex<Inner>>);
 struct Inner {
     connections: Vec<(SocketAddr, Client, Instant)>,
     holders: Option<(Digest, Vec<SocketAddr>, Instant)>,
+    stalled: Option<(SocketAddr, Instant)>,
 }
 
 impl PeerCache {
@@ -65,6 +69,16 @@ impl PeerCache {
         let inner = self.inner();
         let (of, holders, at) = inner.holders.as_ref()?;
         (*of == image && at.elapsed() < CACHE_TTL).then(|| holders.clone())
+    }
+
+    /// Returns the last holder that has timed out, if that was recent.
+    pub(super) fn stalled(&self) -> Option<SocketAddr> {
+        let (holder, at) = self.inner().stalled?;
+        (at.elapsed() < STALL_MEMORY).then_some(holder)
+    }
+
+    pub(super) fn set_stalled(&self, holder: SocketAddr) {
+        self.inner().stalled = Some((holder, Instant::now()));
     }
 
     pub(super) fn set_holders(&self, image: Digest, holders: &[SocketAddr]) {

@@ -289,3 +289,32 @@ async fn an_image_without_a_reachable_holder_is_an_error_that_names_them() {
     let refused = store.fetch(&peers, image).await.unwrap_err().to_string();
     assert!(refused.contains(&address.to_string()), "{refused}");
 }
+
+#[tokio::test]
+async fn a_holder_that_has_stalled_is_asked_last() {
+    let dir = tempfile::tempdir().unwrap();
+    let from = Store::open(dir.path()).unwrap();
+    let image = from.make_built_in(&[7; 1000]).unwrap().digest;
+    let working = serve(from).await;
+
+    let stalls = Arc::new(Mutex::new(0));
+    let counted = Arc::clone(&stalls);
+    let dial: Dial = Arc::new(move |address, role| {
+        if address == working {
+            return plain_dial()(address, role);
+        }
+        *counted.lock().unwrap() += 1;
+        std::future::pending().boxed()
+    });
+    let peers = Peers::new(dial, watch::channel(None).1);
+    peers.set(vec![working, SocketAddr::from(([127, 0, 0, 1], 1))]);
+    for _ in 0..40 {
+        assert!(
+            peers
+                .blob(image, ContentRef::Manifest(image), 0)
+                .await
+                .is_ok()
+        );
+    }
+    assert_eq!(*stalls.lock().unwrap(), 1);
+}
