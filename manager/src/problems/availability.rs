@@ -154,7 +154,8 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     let Some(next) = slots.iter().find_map(|slot| slot.current) else {
         return;
     };
-    let since = match last.max_by_key(|(until, _)| *until) {
+    let last = last.max_by_key(|(until, _)| *until);
+    let since = match last {
         // Periodic work pauses between its runs.
         Some((_, last))
             if attempt::succeeded(state, service, last) && !attempt::is_server(service, last) =>
@@ -169,7 +170,15 @@ fn outage(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
         },
     };
 
-    if !report.has_critical_problem() && report.has_come(since.after(OUTAGE_GRACE)) {
+    // The outage began when the node first went down, and has had its grace.
+    let is_repeated = last.and_then(|(_, task)| task.node).is_some_and(|node| {
+        state.is_down(node)
+            && state
+                .condition(node)
+                .is_some_and(|condition| condition.unsteady.is_some())
+    });
+    if !report.has_critical_problem() && (is_repeated || report.has_come(since.after(OUTAGE_GRACE)))
+    {
         let name = task_name(service, next);
         let explanation = why::explain(state, next, Conditions::without_leader(report.facts.now));
         let reason = if state.has_stopped_listening(service, next) {

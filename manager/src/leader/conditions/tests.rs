@@ -251,6 +251,10 @@ fn a_node_that_disappears_again_does_not_get_its_task_back() {
         [1],
         "it serves until its replacement does"
     );
+    world.turn(1, NodeState::Down);
+    world.tick();
+    assert!(world.names().contains(&"service-down"));
+
     world.is_repaired = true;
     world.run(2);
     assert_eq!(backends(&world), [2]);
