@@ -35,6 +35,12 @@ pub struct TaskCondition {
     pub has_closed_ports: bool,
     /// It has listened there. Now the ports are closed, or their queues never get shorter.
     pub has_stopped_accepting: bool,
+    /// It has listened on a published TCP port.
+    pub has_listened: bool,
+    /// It did so within 30 s of its start.
+    pub has_listened_soon: bool,
+    /// Connections have waited to be accepted since its first seconds.
+    pub is_stuck: bool,
 }
 
 /// A task as stored in the cluster state.

@@ -464,26 +464,24 @@ fn probed_ids<T: wire::WireId>(ids: &[Vec<u8>], field: &'static str) -> Result<V
 
 fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions, WireError> {
     let mut conditions = TaskConditions::new();
-    for id in &message.paused {
-        let task = wire::id(id, "conditions.paused")?;
-        conditions.entry(task).or_default().is_paused = true;
-    }
-    for id in &message.lost_process {
-        let task = wire::id(id, "conditions.lost_process")?;
-        conditions.entry(task).or_default().lost_process = true;
-    }
-    for id in &message.ended_at_memory_limit {
-        let task = wire::id(id, "conditions.ended_at_memory_limit")?;
-        conditions.entry(task).or_default().ended_at_memory_limit = true;
-    }
-    for id in &message.closed_ports {
-        let task = wire::id(id, "conditions.closed_ports")?;
-        conditions.entry(task).or_default().has_closed_ports = true;
-    }
-    for id in &message.stopped_accepting {
-        let task = wire::id(id, "conditions.stopped_accepting")?;
-        conditions.entry(task).or_default().has_stopped_accepting = true;
-    }
+    let mut set = |ids: &[Vec<u8>], flag: fn(&mut skep_proto::task::TaskCondition) -> &mut bool| {
+        for id in ids {
+            *flag(conditions.entry(wire::id(id, "conditions")?).or_default()) = true;
+        }
+        Ok::<_, WireError>(())
+    };
+    set(&message.paused, |task| &mut task.is_paused)?;
+    set(&message.lost_process, |task| &mut task.lost_process)?;
+    set(&message.ended_at_memory_limit, |task| {
+        &mut task.ended_at_memory_limit
+    })?;
+    set(&message.closed_ports, |task| &mut task.has_closed_ports)?;
+    set(&message.stopped_accepting, |task| {
+        &mut task.has_stopped_accepting
+    })?;
+    set(&message.listened, |task| &mut task.has_listened)?;
+    set(&message.listened_soon, |task| &mut task.has_listened_soon)?;
+    set(&message.stuck, |task| &mut task.is_stuck)?;
     Ok(conditions)
 }
 

@@ -117,15 +117,29 @@ impl<'a> Draft<'a> {
         self.proxies?.too_many_errors(&self.state, service)
     }
 
-    /// What the proxies make of a new task.
+    /// What the proxies and the check of its ports make of a new task.
     pub(super) fn route_trial(&self, service: &Service, task: &Task) -> Trial {
         let trial = self.proxies.map_or(Trial::Passed, |reports| {
             reports.trial(&self.state, service, task)
         });
-        if trial.is_reached() && regression::of(&self.state, service, task).is_some() {
+        if trial.is_reached()
+            && (self.ports_awaited_until(service, task).is_some()
+                || regression::of(&self.state, service, task).is_some())
+        {
             return Trial::Unreached;
         }
         trial
+    }
+
+    fn ports_awaited_until(&self, service: &Service, task: &Task) -> Option<ClusterTime> {
+        Some(self.state.port_wait(service, task)?.end()).filter(|end| *end > self.now)
+    }
+
+    /// Plans again when the time of a task to accept connections is over.
+    pub(super) fn watch_ports(&mut self, service: &Service, task: &Task) {
+        if let Some(end) = self.ports_awaited_until(service, task) {
+            self.wake(end);
+        }
     }
 
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.

@@ -25,7 +25,7 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
             .entry(id)
             .or_insert_with(|| Slots::These(BTreeSet::new()));
     }
-    for (id, slot) in trial::handovers(&draft.state) {
+    for (id, slot) in trial::handovers(&draft.state).chain(port_handovers(&draft.state)) {
         let slots = services
             .entry(id)
             .or_insert_with(|| Slots::These(BTreeSet::new()));
@@ -178,6 +178,17 @@ fn open_slots(state: &State, service: &Service, replicas: u32) -> Vec<Slot> {
     slots
 }
 
+/// Returns the slots in which time alone may let a task take over.
+fn port_handovers(state: &State) -> impl Iterator<Item = (ServiceId, Slot)> {
+    state.all_doubled().filter(|(id, slot)| {
+        state.service(*id).is_some_and(|service| {
+            state
+                .tasks_in(*id, *slot)
+                .any(|task| state.port_wait(service, task).is_some())
+        })
+    })
+}
+
 fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     match service.spec.mode {
         Mode::GlobalJob => end_older(draft, service, slot),
@@ -190,6 +201,9 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     let tasks = draft.state.tasks_in(service.id, slot).filter(to_run);
     let (mut leaving, steady): (Vec<Arc<Task>>, Vec<Arc<Task>>) =
         tasks.cloned().partition(|task| draft.state.gives_way(task));
+    for task in steady.iter().filter(|_| !leaving.is_empty()) {
+        draft.watch_ports(service, task);
+    }
     if steady.is_empty() {
         if !leaving.iter().any(|it| stop::stops_first(&draft.state, it)) {
             start_new_task(draft, service, slot);

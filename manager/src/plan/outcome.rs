@@ -77,11 +77,15 @@ pub(crate) fn confirmed_outcome(
             outcome.state = OutcomeState::Verifying;
         }
         // Clients print the reason of a success as a warning.
-        OutcomeState::Succeeded => outcome.reason.extend(
-            closed_ports(state, service)
-                .or_else(|| silent_peers::final_warning(state, service))
-                .or_else(|| isolated_proxy(state, service)),
-        ),
+        OutcomeState::Succeeded => {
+            let warnings = [unready_ports, silent_peers::final_warning, isolated_proxy];
+            outcome.reason += &Vec::from_iter(
+                warnings
+                    .iter()
+                    .filter_map(|warning| warning(state, service)),
+            )
+            .join("; ");
+        }
         OutcomeState::Paused if lacks_place(state, service, now) => {
             outcome.state = OutcomeState::Unschedulable
         }
@@ -96,17 +100,27 @@ fn isolated_proxy(state: &State, service: &Service) -> Option<String> {
     routes::proxies::isolation_warning(state)
 }
 
-fn closed_ports(state: &State, service: &Service) -> Option<String> {
-    let mut serving = state
+fn unready_ports(state: &State, service: &Service) -> Option<String> {
+    let mut are_closed = None;
+    for task in state
         .tasks_of(service.id)
         .filter(|task| state.serving(task) != Serving::No)
-        .peekable();
-    serving.peek()?;
-    serving.all(|task| state.has_closed_ports(task)).then(|| {
-        format!(
-            "no task of {} listens on a published port yet, so connections are refused",
-            service.spec.name
-        )
+    {
+        let condition = state.task_condition(task.id, &task.status);
+        if !(condition.has_closed_ports || condition.is_stuck || condition.has_stopped_accepting) {
+            return None;
+        }
+        *are_closed.get_or_insert(true) &= condition.has_closed_ports;
+    }
+
+    let name = &service.spec.name;
+    Some(match are_closed? {
+        true => {
+            format!("no task of {name} listens on a published port yet, so connections are refused")
+        }
+        false => {
+            format!("no task of {name} accepts the connections that wait at its published ports")
+        }
     })
 }
 

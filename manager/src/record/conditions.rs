@@ -89,6 +89,9 @@ pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::Task
         task: task.to_bytes(),
         closed_ports: condition.has_closed_ports,
         stopped_accepting: condition.has_stopped_accepting,
+        listened: condition.has_listened,
+        listened_soon: condition.has_listened_soon,
+        stuck: condition.is_stuck,
         paused: condition.is_paused,
         lost_process: condition.lost_process,
         ended_at_memory_limit: condition.ended_at_memory_limit,
@@ -101,6 +104,9 @@ pub(super) fn read_task(
     let condition = message!(TaskCondition {
         has_closed_ports: record.closed_ports,
         has_stopped_accepting: record.stopped_accepting,
+        has_listened: record.listened,
+        has_listened_soon: record.listened_soon,
+        is_stuck: record.stuck,
         is_paused: record.paused,
         lost_process: record.lost_process,
         ended_at_memory_limit: record.ended_at_memory_limit

@@ -10,6 +10,7 @@ use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::{TaskCondition, TaskStatus};
 
+use super::listening::is_ready;
 use super::{Operation, SnapshotObject, State, sentences};
 
 /// What an unfinished update waits for.
@@ -47,8 +48,14 @@ impl State {
         &self,
         task: TaskId,
         status: &TaskStatus,
-        condition: TaskCondition,
+        mut condition: TaskCondition,
     ) -> Option<Operation> {
+        // A restarted daemon does not know that the task has listened.
+        if let Some(before) = self.task_conditions.get(&task) {
+            condition.has_listened |= before.has_listened;
+            condition.has_listened_soon |= before.has_listened_soon;
+            condition.has_stopped_accepting |= before.has_listened && condition.has_closed_ports;
+        }
         let is_needed =
             condition != TaskCondition::default() || condition != self.task_condition(task, status);
         (is_needed && self.supports(ClusterFeature::Conditions))
@@ -82,7 +89,7 @@ impl State {
             .task_conditions
             .insert(id, condition)
             .unwrap_or_default();
-        if before.has_closed_ports != condition.has_closed_ports
+        if is_ready(before) != is_ready(condition)
             && self
                 .tasks_in(task.service, task.slot)
                 .any(|other| other.id != id && !other.status.state.ended())

@@ -1,61 +1,130 @@
-//! Compares a task that listens on none of its published ports with the earlier tasks of its slot. Pure.
+//! Compares a task that accepts no connection on its published ports with the earlier tasks of its slot. Pure.
 //!
 //! A closed port alone is no fault: many services publish one that they do not use.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::spec::{Protocol, ServiceSpec};
+use skep_proto::task::{Task, TaskCondition, TaskState};
+use skep_proto::time::ClusterTime;
 
 use super::{Serving, State};
 
-/// A node has reported closed ports by then.
+/// A node that can check ports has reported on them by then.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
+/// As for a route.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// For a program that is not known to start quickly.
+const SLOW_LISTEN_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum PortState {
+    Unchecked,
+    Closed,
+    Stuck,
+}
+
+/// A running task is not known to accept connections, although an earlier task of its slot did.
+#[derive(Clone, Copy)]
+pub(crate) struct PortWait {
+    pub(crate) ports: PortState,
+    pub(crate) since: ClusterTime,
+    pub(crate) limit: Duration,
+}
+
+impl PortWait {
+    pub(crate) fn end(self) -> ClusterTime {
+        self.since.after(self.limit)
+    }
+}
+
+pub(super) fn is_ready(condition: TaskCondition) -> bool {
+    condition.has_listened && !condition.has_closed_ports && !condition.is_stuck
+}
+
+/// The ports that remain may be unused ones.
+fn only_removes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
+    let [before, after] = [old, new].map(|spec| {
+        let ports = spec
+            .ports
+            .iter()
+            .filter(|port| port.protocol == Protocol::Tcp);
+        BTreeSet::from_iter(ports.map(|port| port.target))
+    });
+    after != before && after.is_subset(&before)
+}
 
 impl State {
     pub(crate) fn has_closed_ports(&self, task: &Task) -> bool {
         self.task_condition(task.id, &task.status).has_closed_ports
     }
 
-    /// Whether a running task has closed ports, although an earlier task of its slot has listened on the same.
-    pub(crate) fn has_stopped_listening(&self, service: &Service, task: &Task) -> bool {
-        let has_listened = |other: &Task| {
-            let times = self.times(other.id);
-            let has_lasted = times
-                .running
-                .is_some_and(|at| times.ended.unwrap_or(self.time()).since(at) >= REPORTED_WITHIN);
-            let node = other.node.and_then(|id| self.node(id));
+    pub(crate) fn port_wait(&self, service: &Service, task: &Task) -> Option<PortWait> {
+        if task.status.state != TaskState::Running || service.spec.ports.is_empty() {
+            return None;
+        }
+        let condition = self.task_condition(task.id, &task.status);
+        let ports = match () {
+            () if condition.has_closed_ports => PortState::Closed,
+            () if condition.is_stuck => PortState::Stuck,
+            () if condition.has_listened => return None,
+            () => PortState::Unchecked,
+        };
+
+        let earlier = self.tasks_in(task.service, task.slot).filter(|other| {
             other.created < task.created
-                && has_lasted
-                && !self.has_closed_ports(other)
-                && node.is_some_and(|node| {
-                    node.description.level >= ClusterFeature::Conditions.level()
-                })
                 && service
                     .kept(other.template)
-                    .is_none_or(|old| old.spec.ports == service.spec.ports)
+                    .is_none_or(|old| !only_removes_ports(&old.spec, &service.spec))
+        });
+        let starts_quickly = earlier
+            .filter_map(|other| self.task_conditions.get(&other.id))
+            .filter(|old| old.has_listened && !old.is_stuck && !old.has_stopped_accepting)
+            .map(|old| old.has_listened_soon)
+            .min()?;
+        let limit = match ports {
+            PortState::Unchecked => REPORTED_WITHIN,
+            _ if starts_quickly => LISTEN_TIMEOUT,
+            _ => SLOW_LISTEN_TIMEOUT,
         };
-        task.status.state == TaskState::Running
-            && self.has_closed_ports(task)
-            && self.supports(ClusterFeature::Conditions)
-            && self
-                .tasks_in(task.service, task.slot)
-                .any(|other| has_listened(other))
+        Some(PortWait {
+            ports,
+            since: self.times(task.id).running?,
+            limit,
+        })
     }
 
-    /// Whether the predecessor of a task with closed ports still takes its connections.
+    /// Whether a running task has closed ports, although an earlier task of its slot has listened.
+    pub(crate) fn has_stopped_listening(&self, service: &Service, task: &Task) -> bool {
+        self.port_wait(service, task)
+            .is_some_and(|wait| wait.ports == PortState::Closed)
+    }
+
+    /// Whether the predecessor of a task that is not known to accept connections still takes them.
     pub(super) fn is_covered_by_predecessor(&self, task: &Task) -> bool {
-        let is_closed = |task: &Task| {
+        let accepts = |task: &Task| {
             self.task_conditions
                 .get(&task.id)
-                .is_some_and(|condition| condition.has_closed_ports)
+                .copied()
+                .is_some_and(is_ready)
         };
-        is_closed(task)
+        // The task of a service without published ports never reports on them.
+        let publishes = |service: &Service| {
+            service
+                .spec
+                .ports
+                .iter()
+                .any(|port| port.protocol == Protocol::Tcp)
+        };
+        self.service(task.service)
+            .is_some_and(|service| publishes(service))
+            && !accepts(task)
             && self.tasks_in(task.service, task.slot).any(|other| {
                 let is_on = |network| other.attachments.iter().any(|at| at.network == network);
                 other.created < task.created
-                    && !is_closed(other)
+                    && accepts(other)
                     && self.serving(other) == Serving::Yes
                     && task.attachments.iter().all(|at| is_on(at.network))
             })

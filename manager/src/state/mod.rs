@@ -25,7 +25,7 @@ mod files;
 mod files_tests;
 mod index;
 mod jobs;
-mod listening;
+pub(crate) mod listening;
 mod object;
 mod patch;
 mod placement;

@@ -281,6 +281,10 @@ impl State {
         self.index.doubled.range(range).map(|(_, slot)| *slot)
     }
 
+    pub(crate) fn all_doubled(&self) -> impl Iterator<Item = (ServiceId, Slot)> + '_ {
+        self.index.doubled.iter().copied()
+    }
+
     /// Returns the slots of a service with a task that should run but has finished, ascending.
     pub fn over(&self, service: ServiceId) -> impl Iterator<Item = Slot> + '_ {
         let range = (service, FIRST_SLOT, MIN_ID)..=(service, LAST_SLOT, MAX_ID);

@@ -287,6 +287,11 @@ impl Backend {
         self.trial_requests.load(Relaxed) > 0
     }
 
+    /// Whether its requests are timed. Any update fails if its new tasks serve none.
+    pub fn is_watched(&self) -> bool {
+        self.is_on_trial() || !self.sample.has_served()
+    }
+
     fn needs_requests(&self) -> bool {
         let had = || self.sample.ended().requests + self.requests.load(Relaxed) as u64;
         self.is_on_trial() && self.open_for().is_some() && had() < self.trial_requests.load(Relaxed)

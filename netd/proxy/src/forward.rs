@@ -184,7 +184,7 @@ pub(crate) async fn exchange(
         let copy = (attempts.is_safe && repeats < MAX_REPEATS).then(|| head.clone());
 
         let limit = entry.route.wait.max(MIN_RESPONSE_TIME);
-        let watch = backend.is_on_trial().then(|| backend.sample.watch(limit));
+        let watch = backend.is_watched().then(|| backend.sample.watch(limit));
         if let Some(watch) = &watch {
             body.response_timer = watch.timer();
         }

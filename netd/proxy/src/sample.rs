@@ -1,7 +1,8 @@
 //! Counts how a task has recently dealt with its requests, for the error rate of an update.
 
 use std::collections::VecDeque;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -54,6 +55,7 @@ pub(crate) struct Sample {
     watched: Mutex<Vec<Weak<ResponseTimer>>>,
     /// The clients that have given up since the last response.
     pub abandoned: AtomicU32,
+    has_served: AtomicBool,
 }
 
 impl Sample {
@@ -78,7 +80,14 @@ impl Sample {
     }
 
     pub fn record(&self, fault: Option<Fault>) {
+        if fault.is_none() && !self.has_served() {
+            self.has_served.store(true, Relaxed);
+        }
         self.count(1, fault);
+    }
+
+    pub fn has_served(&self) -> bool {
+        self.has_served.load(Relaxed)
     }
 
     /// Notes that a response which was recorded as a success has broken off.

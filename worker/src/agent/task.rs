@@ -369,6 +369,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 "it has stopped accepting connections",
                 self.condition.has_stopped_accepting,
             ),
+            ("connections wait to be accepted", self.condition.is_stuck),
             (PAUSED, self.condition.is_paused),
         ];
         self.local.note = Vec::from_iter(
@@ -419,6 +420,11 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             .clone()
             .filter(|order| running && order.task.desired == TaskState::Running);
         let targets = order.as_ref().map_or(&[][..], |order| &order.targets);
+        let age = Duration::from_millis(
+            wall_now()
+                .unix_millis()
+                .saturating_sub(self.local.since.unix_millis()),
+        );
         let exit: Option<Exit> = tokio::select! {
             biased;
             exit = exited => Some(exit),
@@ -433,9 +439,8 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 self.renew_note();
                 None
             }
-            found = Box::pin(self.port_check.next(&*exec, id, targets)), if !targets.is_empty() => {
-                self.condition.has_closed_ports = found.are_closed;
-                self.condition.has_stopped_accepting = found.has_stopped;
+            found = Box::pin(self.port_check.next(&*exec, (id, age), targets, self.condition)), if !targets.is_empty() => {
+                self.condition = found;
                 self.renew_note();
                 None
             }

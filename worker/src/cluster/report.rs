@@ -31,7 +31,7 @@ pub struct Outbox {
 #[derive(Debug, Default)]
 struct Inner {
     tasks: Tracked<TaskId, TaskStatus>,
-    /// Sent with the statuses, whose texts change with them.
+    /// Sent with the statuses, which change with them.
     conditions: BTreeMap<TaskId, TaskCondition>,
     networks: Tracked<NetworkId, u64>,
     images: Vec<Digest>,
@@ -119,7 +119,13 @@ impl Outbox {
         self.changed.notify_one();
     }
 
-    pub(crate) fn task_with(&self, task: TaskId, status: TaskStatus, condition: TaskCondition) {
+    pub(crate) fn task_with(&self, task: TaskId, mut status: TaskStatus, condition: TaskCondition) {
+        // Only a new status is reported, and Docker's clients expect the usual message of a healthy task.
+        if condition.has_listened && !status.state.ended() {
+            status.at = skep_proto::time::WallTime::from_unix_millis(
+                status.at.unix_millis().saturating_add(1),
+            );
+        }
         self.inner().conditions.insert(task, condition);
         self.task(task, status);
     }

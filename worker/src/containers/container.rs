@@ -365,7 +365,25 @@ impl<S: Source + 'static> ContainerManager<S> {
     pub(crate) async fn listening_ports(&self, task: TaskId) -> Option<Vec<(u16, u32)>> {
         let pid = self.container(task).ok()?.pid()?;
         let ns = std::fs::File::open(format!("/proc/{pid}/ns/net")).ok()?;
-        skep_netd::kernel::listening_ports(ns.into()).await.ok()
+        let ports = skep_netd::kernel::listening_ports(ns.into()).await;
+        if let Err(error) = &ports {
+            static WARNED: std::sync::Once = std::sync::Once::new();
+            WARNED.call_once(|| {
+                tracing::warn!(task.id = %task, %error, "cannot check whether tasks listen; load the tcp_diag module");
+            });
+        }
+        ports.ok()
+    }
+
+    pub(crate) fn received_connections(&self, task: TaskId) -> Option<u64> {
+        let pid = self.container(task).ok()?.pid()?;
+        let text = std::fs::read_to_string(format!("/proc/{pid}/net/snmp")).ok()?;
+        let mut rows = text.lines().filter(|line| line.starts_with("Tcp:"));
+        let column = rows
+            .next()?
+            .split(' ')
+            .position(|name| name == "PassiveOpens")?;
+        rows.next()?.split(' ').nth(column)?.parse().ok()
     }
 
     /// Kills all processes of the container.

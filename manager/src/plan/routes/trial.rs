@@ -14,9 +14,15 @@ use skep_proto::unit;
 
 use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::{ProxyReport, ProxyReports, is_routed, requested};
+use crate::plan::data;
 use crate::state::State;
 use crate::state::routes::is_route_label;
 use crate::state::sentences::PORT_CLOSED;
+
+/// So many clients without a response are no coincidence.
+const MIN_UNANSWERED: u64 = 3;
+/// The number of an update's new tasks that the proxies watch for a hang until its end.
+const WATCHED_TASKS: usize = 16;
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -76,8 +82,18 @@ pub fn sampled_tasks<'a>(
         .map(|task| task.id)
 }
 
+/// Whether a task is a new one of an update, and gets requests from the proxies.
+fn is_new_backend(state: &State, service: &Service, task: &Task) -> bool {
+    service
+        .updating()
+        .is_some_and(|update| !update.state.rolls_back())
+        && task.template == service.template
+        && task.status.state == TaskState::Running
+        && is_routed(state, task)
+}
+
 fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
-    let Some(update) = service.updating().filter(|it| !it.state.rolls_back()) else {
+    let Some(update) = service.updating() else {
         return false;
     };
     let has_max_rate = || {
@@ -85,9 +101,7 @@ fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
             .max_error_rate
             .is_some()
     };
-    task.template == service.template
-        && task.status.state == TaskState::Running
-        && is_routed(state, task)
+    is_new_backend(state, service, task)
         && (update.replacing.contains(&task.slot)
             || has_max_rate()
             || changes_routes_of_tasks(service, update))
@@ -169,6 +183,10 @@ pub(crate) fn reported_tasks(state: &State) -> BTreeSet<TaskId> {
     let (mut tasks, mut slots) = (BTreeSet::new(), Vec::from_iter(handovers(state)));
     for service in state.updating() {
         tasks.extend(sampled_tasks(state, service));
+        let new = state
+            .tasks_of(service.id)
+            .filter(|task| is_new_backend(state, service, task));
+        tasks.extend(new.take(WATCHED_TASKS).map(|task| task.id));
         let replacing = service
             .updating()
             .into_iter()
@@ -195,6 +213,9 @@ fn time_limit(state: &State, service: &Service) -> Duration {
 
 impl ProxyReports {
     pub(crate) fn trial(&self, state: &State, service: &Service, task: &Task) -> Trial {
+        if let Some(trial) = self.hang(state, service, task) {
+            return trial;
+        }
         let is_judged = is_sampled(state, service, task);
         if !is_judged && !is_awaited(state, service, task) {
             return Trial::Passed;
@@ -246,6 +267,43 @@ impl ProxyReports {
             }
             (None, None) => Trial::Passed,
         }
+    }
+
+    /// Judges a new task that leaves requests waiting and has served none. A maximum error rate covers that by itself.
+    fn hang(&self, state: &State, service: &Service, task: &Task) -> Option<Trial> {
+        let sum = self.sum([task.id].into_iter());
+        if sum.errors < sum.requests
+            || sum.unanswered.saturating_add(sum.pending) < MIN_UNANSWERED
+            || !is_new_backend(state, service, task)
+            || RoutingOptions::of(&service.spec.labels)
+                .max_error_rate
+                .is_some()
+        {
+            return None;
+        }
+
+        let reports = self
+            .nodes
+            .values()
+            .filter_map(|report| report.tasks.get(&task.id));
+        let open_for = reports
+            .filter_map(|report| match report.ports {
+                Ports::Open(time) => Some(time),
+                Ports::Closed { .. } => None,
+            })
+            .max()?;
+        let limit = time_limit(state, service).max(service.updating()?.config.monitor);
+        // A rollback would interrupt the migration of a task with data.
+        if open_for >= limit
+            && sum.unanswered >= MIN_UNANSWERED
+            && sum.pending > 0
+            && !data::has_local_data(&service.spec.task)
+        {
+            return Some(Trial::Failed(format!(
+                "serves none of the requests of its route after {limit:?}"
+            )));
+        }
+        (open_for < limit.saturating_mul(2)).then_some(Trial::Unproven)
     }
 
     /// Whether some proxy works, and none that does has answered for the state at `index` yet.

@@ -33,6 +33,7 @@ pub(super) fn note(
         let Some(task) = &slot_tasks.current else {
             continue;
         };
+        draft.watch_ports(service, task);
         if update.failed.contains(&slot_tasks.slot) {
             continue;
         }

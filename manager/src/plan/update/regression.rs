@@ -13,20 +13,19 @@ use super::failure;
 use crate::plan::draft::Draft;
 use crate::plan::routes::proxies::LISTEN_ADVICE;
 use crate::plan::{data, filter, orchestrate, stop};
+use crate::state::listening::{PortState, PortWait};
 use crate::state::{Impairment, Serving, State};
 
 /// A node that is found unreachable within this time of a task's start probably was so before.
 const PROBED_WITHIN: Duration = Duration::from_secs(6);
 /// Placement knows of a fault this long after it was found.
 const RECORDED_WITHIN: Duration = Duration::from_secs(1);
-/// As for a route.
-const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 pub(in crate::plan) enum Regression {
     /// The update has moved its slot to a node that is cut off.
     CutOff(Impairment),
-    ClosedPorts,
+    Ports(PortWait),
 }
 
 /// A rollback goes on, because there is no better version to stop at.
@@ -40,10 +39,10 @@ pub(in crate::plan) fn of(state: &State, service: &Service, task: &Task) -> Opti
     newly_cut_off(state, task)
         .map(Regression::CutOff)
         .or_else(|| {
+            let wait = state.port_wait(service, task)?;
             // A database may migrate for any time before it listens, and a rollback would interrupt that.
-            (state.has_stopped_listening(service, task)
-                && !data::has_local_data(&service.spec.task))
-            .then_some(Regression::ClosedPorts)
+            (wait.ports != PortState::Unchecked && !data::has_local_data(&service.spec.task))
+                .then_some(Regression::Ports(wait))
         })
 }
 
@@ -78,12 +77,14 @@ pub(super) fn failure(
                 impairment.describe(&state.host(task.node?))
             ),
         ),
-        Regression::ClosedPorts => {
-            let limit = LISTEN_TIMEOUT.max(failure::watched_for(update));
-            (
-                state.times(task.id).running?.after(limit),
-                format!("listens on none of its published ports after {limit:?}; {LISTEN_ADVICE}"),
-            )
+        Regression::Ports(wait) => {
+            let limit = wait.limit.max(failure::watched_for(update));
+            let reason = if wait.ports == PortState::Stuck {
+                format!("leaves the connections to its published ports waiting after {limit:?}")
+            } else {
+                format!("listens on none of its published ports after {limit:?}; {LISTEN_ADVICE}")
+            };
+            (wait.since.after(limit), reason)
         }
     };
     if due > draft.now {

@@ -59,7 +59,16 @@ async fn a_reset_is_an_error_although_another_task_responds() {
 
 #[tokio::test]
 async fn a_request_is_unanswered_if_its_client_has_waited_for_the_task_in_vain() {
-    let (mut it, (listener, new)) = (with_trials(20).await, listen().await);
+    wait_in_vain(20).await;
+}
+
+#[tokio::test]
+async fn the_first_requests_of_a_task_are_timed_without_a_trial() {
+    wait_in_vain(0).await;
+}
+
+async fn wait_in_vain(trial_requests: u64) {
+    let (mut it, (listener, new)) = (with_trials(trial_requests).await, listen().await);
     it.route("http://a", &[new]).await;
     let mut open = Vec::new();
     for (method, headers) in [("GET", ""), ("PUT", "content-length: 9\r\n")] {

@@ -75,6 +75,9 @@ pub(super) fn send_report(
     let conditions = skep_proto::message!(successor::TaskConditions {
         closed_ports: tasks_with(|condition| condition.has_closed_ports),
         stopped_accepting: tasks_with(|condition| condition.has_stopped_accepting),
+        listened: tasks_with(|condition| condition.has_listened),
+        listened_soon: tasks_with(|condition| condition.has_listened_soon),
+        stuck: tasks_with(|condition| condition.is_stuck),
         paused: tasks_with(|condition| condition.is_paused),
         lost_process: tasks_with(|condition| condition.lost_process),
         ended_at_memory_limit: tasks_with(|condition| condition.ended_at_memory_limit),

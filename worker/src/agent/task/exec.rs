@@ -137,6 +137,11 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    /// Returns how many TCP connections the container has received, accepted or not.
+    fn received_connections(&self, _task: TaskId) -> Option<u64> {
+        None
+    }
+
     /// Returns whether the container is paused.
     fn is_paused(&self, _task: TaskId) -> impl Future<Output = bool> + Send {
         std::future::ready(false)
@@ -313,6 +318,10 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         task: TaskId,
     ) -> impl Future<Output = Option<Vec<(u16, u32)>>> + Send {
         Self::listening_ports(self, task)
+    }
+
+    fn received_connections(&self, task: TaskId) -> Option<u64> {
+        Self::received_connections(self, task)
     }
 
     fn is_paused(&self, task: TaskId) -> impl Future<Output = bool> + Send {

@@ -4,18 +4,26 @@ use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::spec::Protocol;
+use skep_proto::task::TaskCondition;
 use skep_proto::view::View;
 use tokio::time::{Instant, sleep_until};
 
 use super::TaskRuntime;
 
-/// Most programs listen by then, and cause no report. An update stops no old task in the first second.
+/// Most programs listen after one of these delays, and are never reported as closed.
+const FIRST_DELAYS_MS: [u64; 3] = [50, 100, 250];
 const QUICK_INTERVAL: Duration = Duration::from_millis(400);
 const SLOW_INTERVAL: Duration = Duration::from_secs(5);
+/// See [`TaskCondition::has_listened_soon`].
+const SOON: Duration = Duration::from_secs(30);
 /// Failed checks in a row after which a program is not just reloading or busy.
 const LASTING_FAILURES: u32 = 15;
 /// Those after which no change is expected soon.
 const MAX_QUICK_CHECKS: u32 = 150;
+/// A program is watched closely until it has passed so many checks, which takes the default monitor time.
+const TRIAL_CHECKS: u32 = 12;
+/// Failed checks in a row after which it counts as stuck meanwhile.
+const TRIAL_FAILURES: u32 = 2;
 
 pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     let own = view
@@ -25,81 +33,99 @@ pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     own.map(|port| port.target).collect()
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Finding {
-    pub(super) are_closed: bool,
-    /// It did accept connections. Its ports are closed now, or their queues never get shorter.
-    pub(super) has_stopped: bool,
-}
-
 #[derive(Default)]
 pub(crate) struct PortCheck {
-    finding: Finding,
     /// The ports when one of them first was open.
     opened: Vec<u16>,
     queued: u32,
+    /// The connections accepted so far. Read only while some wait.
+    accepted: Option<u64>,
+    checks: usize,
+    passes: u32,
     failures: u32,
     due: Option<Instant>,
 }
 
 impl PortCheck {
-    /// Waits for a new finding. Cancel safe.
+    /// Waits until the condition of a task changes. It has run for `age`. Cancel safe.
     pub(super) async fn next(
         &mut self,
         exec: &impl TaskRuntime,
-        task: TaskId,
+        (task, age): (TaskId, Duration),
         ports: &[u16],
-    ) -> Finding {
-        let before = self.finding;
-        while self.finding == before {
-            sleep_until(
-                *self
-                    .due
-                    .get_or_insert_with(|| Instant::now() + QUICK_INTERVAL),
-            )
-            .await;
-            if let Some(listeners) = exec.listening_ports(task).await {
-                self.record(ports, &listeners);
+        before: TaskCondition,
+    ) -> TaskCondition {
+        let began = Instant::now();
+        let mut condition = before;
+        while condition == before {
+            let delay = self.delay();
+            sleep_until(*self.due.get_or_insert_with(|| Instant::now() + delay)).await;
+            let listeners = exec.listening_ports(task).await;
+            self.checks = self.checks.saturating_add(1);
+            self.due = None;
+
+            if let Some(listeners) = listeners {
+                let has_queue = listeners.iter().any(|(_, queued)| *queued > 0);
+                let received = has_queue.then(|| exec.received_connections(task));
+                self.record(ports, &listeners, received.flatten(), &mut condition);
             }
-            let is_in_doubt = (1..MAX_QUICK_CHECKS).contains(&self.failures);
-            self.due = Some(
-                Instant::now()
-                    + if is_in_doubt {
-                        QUICK_INTERVAL
-                    } else {
-                        SLOW_INTERVAL
-                    },
-            );
         }
-        self.finding
+        condition.has_listened_soon |=
+            condition.has_listened && age.saturating_add(began.elapsed()) < SOON;
+        condition
     }
 
-    fn record(&mut self, ports: &[u16], listeners: &[(u16, u32)]) {
+    fn delay(&self) -> Duration {
+        let is_in_doubt = self.failures > 0 || (1..TRIAL_CHECKS).contains(&self.passes);
+        match FIRST_DELAYS_MS.get(self.checks) {
+            Some(delay) if self.opened.is_empty() => Duration::from_millis(*delay),
+            _ if is_in_doubt && self.failures < MAX_QUICK_CHECKS => QUICK_INTERVAL,
+            _ => SLOW_INTERVAL,
+        }
+    }
+
+    fn record(
+        &mut self,
+        ports: &[u16],
+        listeners: &[(u16, u32)],
+        received: Option<u64>,
+        condition: &mut TaskCondition,
+    ) {
         // An update publishes the ports of its new tasks while old ones still run.
         let own = listeners
             .iter()
             .filter(|(port, _)| ports.contains(port) || self.opened.contains(port));
         let queued = own.map(|(_, queued)| *queued).reduce(u32::saturating_add);
+        let was_closed = self.opened.is_empty() || condition.has_closed_ports;
         if queued.is_some() && self.opened.is_empty() {
             self.opened = ports.to_vec();
         }
 
-        let accepts = queued.is_some_and(|queued| queued == 0 || queued < self.queued);
-        self.failures = if accepts {
-            0
-        } else {
-            self.failures.saturating_add(1)
-        };
-        if queued.is_some() && self.finding.are_closed {
+        // Under a steady load, the queue of a working program keeps its length.
+        let waiting: u64 = listeners.iter().map(|(_, queued)| u64::from(*queued)).sum();
+        let accepted = received.map(|received| received.saturating_sub(waiting));
+        let has_accepted = self.accepted.is_some() && accepted > self.accepted;
+        if queued
+            .is_some_and(|queued| queued == 0 || queued < self.queued || has_accepted || was_closed)
+        {
             self.failures = 0;
+            self.passes = self.passes.saturating_add(1);
+        } else {
+            self.failures = self.failures.saturating_add(1);
         }
         self.queued = queued.unwrap_or_default();
+        self.accepted = accepted;
 
-        let has_stopped = !self.opened.is_empty() && self.failures >= LASTING_FAILURES;
-        self.finding = Finding {
-            are_closed: queued.is_none() && (self.opened.is_empty() || has_stopped),
-            has_stopped,
-        };
+        condition.has_listened = !self.opened.is_empty();
+        condition.has_stopped_accepting =
+            condition.has_listened && self.failures >= LASTING_FAILURES;
+        let has_never_opened = !condition.has_listened && self.checks >= FIRST_DELAYS_MS.len();
+        condition.has_closed_ports =
+            queued.is_none() && (has_never_opened || condition.has_stopped_accepting);
+        // A server that replaces its hung workers accepts a connection now and then.
+        condition.is_stuck = self.queued > 0
+            && self.passes < TRIAL_CHECKS
+            && (condition.is_stuck || self.failures >= TRIAL_FAILURES);
     }
 }
 
@@ -107,10 +133,28 @@ impl PortCheck {
 mod tests {
     use super::*;
 
+    #[derive(Default)]
+    struct Checked {
+        check: PortCheck,
+        condition: TaskCondition,
+    }
+
+    impl Checked {
+        fn see(&mut self, listener: (u16, u32), received: u64, times: u32) -> TaskCondition {
+            for _ in 0..times {
+                self.check.checks += 1;
+                self.check
+                    .record(&[80], &[listener], Some(received), &mut self.condition);
+            }
+            self.condition
+        }
+    }
+
     #[test]
-    fn a_program_that_has_listened_gets_time_before_it_is_reported() {
-        let mut check = PortCheck::default();
+    fn a_program_gets_time_before_it_is_reported() {
+        let mut task = Checked::default();
         for (listener, times, are_closed, has_stopped) in [
+            ((81, 0), 2, false, false),
             ((81, 0), 20, true, false),
             ((80, 2), 1, false, false),
             ((80, 3), 14, false, false),
@@ -120,17 +164,31 @@ mod tests {
             ((81, 0), 1, true, true),
             ((80, 0), 1, false, false),
         ] {
-            for _ in 0..times {
-                check.record(&[80], &[listener]);
-            }
+            let found = task.see(listener, 0, times);
             assert_eq!(
-                check.finding,
-                Finding {
-                    are_closed,
-                    has_stopped
-                },
+                (found.has_closed_ports, found.has_stopped_accepting),
+                (are_closed, has_stopped),
                 "{listener:?} {times}"
             );
         }
+    }
+
+    #[test]
+    fn a_queue_of_steady_length_is_no_fault_while_connections_are_accepted() {
+        let mut task = Checked::default();
+        for received in 8..40 {
+            let found = task.see((80, 8), received, 1);
+            assert!(!found.is_stuck && !found.has_stopped_accepting);
+        }
+    }
+
+    #[test]
+    fn only_a_new_program_is_stuck_and_until_it_catches_up() {
+        let mut task = Checked::default();
+        assert!(!task.see((80, 3), 4, 2).is_stuck);
+        assert!(task.see((80, 3), 4, 1).is_stuck);
+        assert!(task.see((80, 2), 4, 1).is_stuck);
+        assert!(!task.see((80, 0), 4, TRIAL_CHECKS).is_stuck);
+        assert!(!task.see((80, 3), 7, 20).is_stuck);
     }
 }

@@ -4,6 +4,8 @@ use skep_proto::spec::{Mount, MountSource, PortSpec, Propagation, Protocol, Publ
 use skep_proto::task::TaskCondition;
 
 use super::*;
+use crate::plan::routes::trial::{Ports, TaskReport, Trial};
+use crate::plan::routes::{ProxyReport, ProxyReports};
 
 fn publish(spec: &mut ServiceSpec) {
     spec.ports = vec![PortSpec {
@@ -13,6 +15,26 @@ fn publish(spec: &mut ServiceSpec) {
         mode: PublishMode::Ingress,
         address: None,
     }];
+}
+
+fn starts_first(spec: &mut ServiceSpec) {
+    publish(spec);
+    spec.update.order = UpdateOrder::StartFirst;
+}
+
+/// Returns a cluster and its task, which listens on a published port.
+fn with_listener(change: fn(&mut ServiceSpec)) -> (World, Arc<Task>) {
+    let mut world = with_web(change);
+    let task = new_task(&world).unwrap();
+    report_ports(&mut world, &task, false);
+    (world, task)
+}
+
+fn is_wanted(world: &World, task: &Task) -> bool {
+    world
+        .state
+        .task(task.id)
+        .is_some_and(|task| task.desired == TaskState::Running)
 }
 
 fn new_task(world: &World) -> Option<Arc<Task>> {
@@ -37,14 +59,22 @@ fn report_ports(world: &mut World, task: &Task, has_closed_ports: bool) {
     report(
         world,
         task,
-        skep_proto::message!(TaskCondition { has_closed_ports }),
+        skep_proto::message!(TaskCondition {
+            has_closed_ports,
+            has_listened: !has_closed_ports,
+            has_listened_soon: !has_closed_ports
+        }),
     );
 }
 
 fn report(world: &mut World, task: &Task, condition: TaskCondition) {
     let mut status = task.status.clone();
     status.message = format!("{condition:?}");
-    let mut entry = entry_with_operations(vec![Operation::SetTaskCondition(task.id, condition)]);
+    let mut entry = entry_with_operations(Vec::from_iter(
+        world
+            .state
+            .store_task_condition(task.id, &status, condition),
+    ));
     entry.entry.changes.push(Change::Observed {
         task: task.id,
         status,
@@ -105,7 +135,7 @@ fn a_new_task_must_listen_if_the_old_one_did() {
         (true, true, OutcomeState::Succeeded),
         (false, false, OutcomeState::Succeeded),
     ] {
-        let mut world = with_web(|spec| spec.update.order = UpdateOrder::StartFirst);
+        let mut world = with_web(starts_first);
         let old = new_task(&world).unwrap();
         report_ports(&mut world, &old, !has_listened);
         world.set_image("web", "works-too");
@@ -134,7 +164,7 @@ fn a_new_task_must_listen_if_the_old_one_did() {
 
 #[test]
 fn a_service_that_no_longer_listens_is_down() {
-    let mut world = with_web(|_| {});
+    let (mut world, _) = with_listener(publish);
     world.set_image("web", "works-too");
     let new = await_new_task(&mut world);
     report_ports(&mut world, &new, true);
@@ -144,15 +174,14 @@ fn a_service_that_no_longer_listens_is_down() {
 
 #[test]
 fn a_second_version_that_does_not_listen_fails_too() {
-    let mut world = with_web(|spec| spec.update.order = UpdateOrder::StartFirst);
-    let old = new_task(&world).unwrap().id;
+    let (mut world, old) = with_listener(starts_first);
     for image in ["works-too", "works-again"] {
         world.set_image("web", image);
         let new = await_new_task(&mut world);
         report_ports(&mut world, &new, true);
         run_heard(&mut world, 70);
         assert_eq!(verdict(&world), OutcomeState::Paused);
-        assert_eq!(world.state.task(old).unwrap().desired, TaskState::Running);
+        assert!(is_wanted(&world, &old));
     }
 }
 
@@ -250,7 +279,8 @@ fn a_late_heartbeat_does_not_end_an_isolation() {
 
 #[test]
 fn a_task_with_data_is_not_rolled_back_before_it_listens() {
-    let mut world = with_web(|spec| {
+    let (mut world, _) = with_listener(|spec| {
+        publish(spec);
         pin(spec, "node-1");
         spec.update.failure_action = FailureAction::Rollback;
         spec.task.container.mounts.push(Mount {
@@ -272,4 +302,115 @@ fn a_task_with_data_is_not_rolled_back_before_it_listens() {
         TaskState::Running
     );
     assert!(world.names().contains(&"service-down"));
+}
+
+#[test]
+fn a_version_that_listens_and_hangs_fails_its_update() {
+    let (mut world, old) = with_listener(starts_first);
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    let condition = skep_proto::message!(TaskCondition {
+        has_listened: true,
+        is_stuck: true
+    });
+    report(&mut world, &new, condition);
+    run_heard(&mut world, 70);
+    assert_eq!(verdict(&world), OutcomeState::Paused);
+    assert!(is_wanted(&world, &old));
+    assert_eq!(world.state.endpoint(&new), Some(EndpointState::Draining));
+    assert_eq!(world.state.reloaded(), world.state);
+}
+
+#[test]
+fn a_version_with_another_port_must_listen_too() {
+    let (mut world, _) = with_listener(publish);
+    world.update("web", |spec| spec.ports[0].target = 81);
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 70);
+    assert_eq!(verdict(&world), OutcomeState::Paused);
+}
+
+#[test]
+fn a_program_that_has_started_slowly_gets_more_time() {
+    let mut world = with_web(publish);
+    let old = new_task(&world).unwrap();
+    report(
+        &mut world,
+        &old,
+        skep_proto::message!(TaskCondition { has_listened: true }),
+    );
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 200);
+    report_ports(&mut world, &new, false);
+    run_heard(&mut world, 5);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+#[test]
+fn a_drain_keeps_a_task_until_its_replacement_listens() {
+    let (mut world, old) = with_listener(publish);
+    world.edit_node(1, |node| {
+        node.spec.availability = skep_proto::node::Availability::Surge
+    });
+    let new = (0..30).find_map(|_| {
+        run_heard(&mut world, 1);
+        world
+            .state
+            .tasks_of(old.service)
+            .find(|task| task.id != old.id && task.status.state == TaskState::Running)
+            .cloned()
+    });
+    let new = new.unwrap();
+    assert_eq!(backends(&world), [1]);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 30);
+    assert!(is_wanted(&world, &old));
+
+    report_ports(&mut world, &new, false);
+    run_heard(&mut world, 2);
+    assert!(!is_wanted(&world, &old));
+}
+
+#[test]
+fn a_task_that_a_restarted_daemon_finds_closed_is_down() {
+    let (mut world, task) = with_listener(publish);
+    report_ports(&mut world, &task, true);
+    world.run(2);
+    assert_eq!(world.names(), ["service-down"]);
+}
+
+#[test]
+fn a_routed_version_fails_if_it_leaves_all_requests_waiting() {
+    let mut world = with_web(|spec| {
+        spec.labels.insert(
+            "skep.route".to_owned(),
+            "http://web.test,port=80".to_owned(),
+        );
+    });
+    world.set_image("web", "works-too");
+    let task = await_new_task(&mut world);
+    let trial = |seconds, served: u64, unanswered, pending| {
+        let details = TaskReport {
+            ports: Ports::Open(Duration::from_secs(seconds)),
+            refused: 0,
+            reset: 0,
+            unanswered,
+            pending,
+        };
+        let report = ProxyReport {
+            samples: [(task.id, (served + unanswered, unanswered))].into(),
+            tasks: [(task.id, details)].into(),
+            ..ProxyReport::default()
+        };
+        let nodes = [(FIRST, Arc::new(report))].into();
+        ProxyReports { nodes }.trial(&world.state, &world.service("web"), &task)
+    };
+    assert_eq!(trial(2, 0, 0, 1), Trial::Passed);
+    assert_eq!(trial(2, 0, 0, 3), Trial::Unproven);
+    assert_eq!(trial(61, 1, 9, 3), Trial::Passed);
+    assert!(matches!(trial(61, 0, 9, 3), Trial::Failed(_)));
 }
