@@ -31,7 +31,8 @@ pub enum HolderState {
     Unheard,
 }
 
-/// Returns the nodes that have `image`, except the requesting node. One that keeps going down is the last resort.
+/// Returns the nodes that have `image`, except the requesting node. One that keeps going down counts as down while
+/// another is up.
 pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId) -> Vec<Holder> {
     let is_steady = |id| {
         state
@@ -41,9 +42,7 @@ pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId)
     let has_steady_holder = seen.nodes.iter().any(|(id, heard)| {
         *id != requester && heard.images.contains(&image) && !state.is_down(*id) && is_steady(*id)
     });
-    let others = state
-        .nodes()
-        .filter(|node| node.id != requester && (is_steady(node.id) || !has_steady_holder));
+    let others = state.nodes().filter(|node| node.id != requester);
     let found = others.filter_map(|node| {
         let heard = seen.nodes.get(&node.id);
         let holds = heard.is_some_and(|heard| heard.images.contains(&image));
@@ -52,6 +51,7 @@ pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId)
         let state = match node.status.state {
             NodeState::Down if holds => HolderState::Down,
             NodeState::Down if unheard => HolderState::Unheard,
+            _ if holds && has_steady_holder && !is_steady(node.id) => HolderState::Down,
             _ if holds => HolderState::Up,
             _ => return None,
         };

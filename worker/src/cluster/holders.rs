@@ -17,6 +17,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) struct Holders {
     /// Addresses of the holders that are up.
     pub(crate) addrs: Vec<SocketAddr>,
+    /// Addresses of the others. One that keeps going down may respond.
+    pub(crate) fallbacks: Vec<SocketAddr>,
     /// Names of the holders that are down.
     down: Vec<String>,
     /// Names of nodes that are down and may hold it.
@@ -41,12 +43,14 @@ impl Holders {
     fn read(response: v1::HoldersAnswer) -> Option<Self> {
         let mut holders = Self::default();
         for holder in response.holders {
-            match holder.state() {
-                v1::HolderState::Up => {
-                    let addr = holder.door.map(SocketAddr::try_from).transpose().ok()?;
-                    holders.addrs.extend(addr);
+            let state = holder.state();
+            let addr = holder.door.map(SocketAddr::try_from).transpose().ok()?;
+            match state {
+                v1::HolderState::Up => holders.addrs.extend(addr),
+                v1::HolderState::Down => {
+                    holders.fallbacks.extend(addr);
+                    holders.down.push(holder.name);
                 }
-                v1::HolderState::Down => holders.down.push(holder.name),
                 v1::HolderState::Unheard => holders.unheard.push(holder.name),
                 v1::HolderState::Unspecified => {}
             }

@@ -70,8 +70,8 @@ impl Peers {
         self.addresses.lock().clone()
     }
 
-    /// Returns the nodes that have an image, and the error to report if none of them serves it.
-    async fn holders(&self, image: Digest) -> (Vec<SocketAddr>, io::Error) {
+    /// Returns the nodes that have an image, those to ask if they fail, and the error to report if there are none.
+    async fn holders(&self, image: Digest) -> (Vec<SocketAddr>, Vec<SocketAddr>, io::Error) {
         let leader = *self.leader.borrow();
         let holders = match leader {
             Some(leader) => Holders::ask(&self.dial, leader, image).await,
@@ -79,7 +79,7 @@ impl Peers {
         };
         let Some(holders) = holders else {
             let reason = "no leader says who holds it, and no other node is known";
-            return (self.addresses(), io::Error::other(reason));
+            return (self.addresses(), Vec::new(), io::Error::other(reason));
         };
         // `NotFound` if no node has or had it, so that the caller can try another source.
         let kind = match holders.is_empty() {
@@ -87,7 +87,7 @@ impl Peers {
             false => io::ErrorKind::HostUnreachable,
         };
         let reason = io::Error::new(kind, holders.reason());
-        (holders.addrs, reason)
+        (holders.addrs, holders.fallbacks, reason)
     }
 
     async fn ask(&self, image: Digest, digest: Digest, offset: u64) -> io::Result<BlobStream> {
@@ -97,9 +97,18 @@ impl Peers {
                 return Ok(stream);
             }
         }
-        let (holders, reason) = self.holders(image).await;
+        let (holders, fallbacks, reason) = self.holders(image).await;
         self.kept.set_holders(image, &holders);
-        self.first(holders, reason, digest, offset).await
+        if holders.is_empty() {
+            return Err(reason);
+        }
+        match self.first(holders, reason, digest, offset).await {
+            Ok(stream) => Ok(stream),
+            Err(error) => self
+                .first(fallbacks, error.kind().into(), digest, offset)
+                .await
+                .or(Err(error)),
+        }
     }
 
     /// Fetches from the first holder that has the blob. Starts at a random one, so that not all nodes hit the same
@@ -118,7 +127,7 @@ impl Peers {
         let stalled = self.kept.stalled();
         holders.sort_by_key(|holder| Some(*holder) == stalled);
         // After one stall, this node's own link may be the slow one.
-        let patience = if holders.len() > 1 && stalled.is_none() {
+        let chunk_timeout = if holders.len() > 1 && stalled.is_none() {
             RESPONSE_TIMEOUT
         } else {
             CHUNK_TIMEOUT
@@ -127,7 +136,7 @@ impl Peers {
         for address in holders {
             let result = tokio::time::timeout(
                 RESPONSE_TIMEOUT,
-                self.ask_one(address, digest, offset, patience),
+                self.ask_one(address, digest, offset, chunk_timeout),
             );
             last = match result.await {
                 Ok(Ok(stream)) => return Ok(stream),
@@ -149,7 +158,7 @@ impl Peers {
         address: SocketAddr,
         digest: Digest,
         offset: u64,
-        patience: Duration,
+        chunk_timeout: Duration,
     ) -> io::Result<BlobStream> {
         let mut client = match self.kept.connection(address) {
             Some(client) => client,
@@ -159,7 +168,7 @@ impl Peers {
         let response = client.fetch(v1::FetchRequest { digest, offset }).await;
         let response = response.map_err(status_error)?;
         let back = (self.kept.clone(), address, client);
-        Ok(chunks(response.into_inner(), back, patience))
+        Ok(chunks(response.into_inner(), back, chunk_timeout))
     }
 }
 
@@ -167,11 +176,11 @@ impl Peers {
 fn chunks(
     response: tonic::Streaming<v1::BlobChunk>,
     back: (PeerCache, SocketAddr, Client),
-    patience: Duration,
+    chunk_timeout: Duration,
 ) -> BlobStream {
     let bytes = stream::unfold(Some((response, back)), move |open| async move {
         let (mut chunks, back) = open?;
-        match tokio::time::timeout(patience, chunks.message()).await {
+        match tokio::time::timeout(chunk_timeout, chunks.message()).await {
             Ok(Ok(Some(chunk))) => Some((Ok(chunk.bytes), Some((chunks, back)))),
             Ok(Ok(None)) => {
                 let (kept, address, client) = back;

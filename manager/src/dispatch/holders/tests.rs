@@ -97,8 +97,14 @@ fn a_holder_that_keeps_going_down_is_the_last_resort() {
     for number in [3, 2] {
         seen.nodes.entry(NodeId::new(number)).or_default().images = Arc::new([IMAGE].into());
         let found = holders(&world.state, &seen, IMAGE, NodeId::new(1));
+        assert_eq!(found.len(), seen.nodes.len());
         assert_eq!(
-            Vec::from_iter(found.into_iter().map(|holder| holder.name)),
+            Vec::from_iter(
+                found
+                    .into_iter()
+                    .filter(|holder| holder.state == HolderState::Up)
+                    .map(|holder| holder.name)
+            ),
             [format!("node-{number}")]
         );
     }
