@@ -40,7 +40,7 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use accept_queue::{listening_ports, pending_connections};
+pub use accept_queue::{abandoned_connections, listening_ports, pending_connections};
 pub(crate) use describe::describe;
 pub use fake::FakeKernel;
 pub use linux::LinuxKernel;

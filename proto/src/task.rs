@@ -39,7 +39,9 @@ pub struct TaskCondition {
     pub has_listened: bool,
     /// It did so within 30 s of its start.
     pub has_listened_soon: bool,
-    /// Connections have waited to be accepted since its first seconds.
+    /// When the managers learned that it listens.
+    pub listened_at: Option<ClusterTime>,
+    /// Connections have waited to be served since its first seconds.
     pub is_stuck: bool,
 }
 

@@ -26,6 +26,11 @@ pub(super) fn lifetime(state: &State, task: &Task) -> Option<Duration> {
     Some(times.ended?.since(times.running?))
 }
 
+/// The part of [`lifetime`] that counts towards the monitor time of an update.
+pub(super) fn monitored_time(state: &State, task: &Task) -> Option<Duration> {
+    Some(state.times(task.id).ended?.since(state.ready_since(task)?))
+}
+
 /// Whether a task is meant to keep running. With the condition `any`, a restart delay above the default marks periodic work.
 pub(crate) fn is_server(service: &Service, task: &Task) -> bool {
     let policy = service.templates.get(&task.template).map(|it| &it.restart);

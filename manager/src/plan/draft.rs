@@ -1,16 +1,15 @@
 //! The state that a pass edits, and the parts that it must examine. Pure.
 
+mod readiness;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::routes::trial::Trial;
 use super::stop::{Conditions, Guard};
-use super::update::regression;
 use super::{Ids, Inputs, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
 use crate::state::{ApplyError, Change, Mark, State, UpdateCondition};
@@ -110,36 +109,6 @@ impl<'a> Draft<'a> {
     /// Whether a node that is up would not start a new task.
     pub(super) fn is_unavailable(&self, node: NodeId) -> bool {
         self.shutting_down.contains(&node) || self.unresponsive.contains_key(&node)
-    }
-
-    /// Why the responses of its new tasks fail the update of a service.
-    pub(super) fn too_many_errors(&self, service: &Service) -> Option<String> {
-        self.proxies?.too_many_errors(&self.state, service)
-    }
-
-    /// What the proxies and the check of its ports make of a new task.
-    pub(super) fn route_trial(&self, service: &Service, task: &Task) -> Trial {
-        let trial = self.proxies.map_or(Trial::Passed, |reports| {
-            reports.trial(&self.state, service, task)
-        });
-        if trial.is_reached()
-            && (self.ports_awaited_until(service, task).is_some()
-                || regression::of(&self.state, service, task).is_some())
-        {
-            return Trial::Unreached;
-        }
-        trial
-    }
-
-    fn ports_awaited_until(&self, service: &Service, task: &Task) -> Option<ClusterTime> {
-        Some(self.state.port_wait(service, task)?.end()).filter(|end| *end > self.now)
-    }
-
-    /// Plans again when the time of a task to accept connections is over.
-    pub(super) fn watch_ports(&mut self, service: &Service, task: &Task) {
-        if let Some(end) = self.ports_awaited_until(service, task) {
-            self.wake(end);
-        }
     }
 
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.

@@ -23,6 +23,6 @@ impl LastHeard {
     /// Whether the node of a running task would have reported an exit before `end`.
     pub(super) fn confirms(&self, state: &State, task: &Task, end: ClusterTime) -> bool {
         let heard = task.node.and_then(|node| self.0.get(&node));
-        heard.is_none_or(|heard| *heard >= end) || state.times(task.id).running >= Some(end)
+        heard.is_none_or(|heard| *heard >= end) || state.ready_since(task) >= Some(end)
     }
 }

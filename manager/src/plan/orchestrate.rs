@@ -211,6 +211,11 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     } else if steady.iter().any(|task| {
         task.status.state == TaskState::Running && draft.route_trial(service, task).is_reached()
     }) {
+        leaving.retain(|old| {
+            !steady
+                .iter()
+                .all(|new| draft.is_still_needed(service, old, new))
+        });
         let mut guard = draft.guard();
         leaving.retain(|task| guard.check(task, Purpose::Handover).is_ok());
         for task in leaving {

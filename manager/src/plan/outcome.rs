@@ -78,7 +78,12 @@ pub(crate) fn confirmed_outcome(
         }
         // Clients print the reason of a success as a warning.
         OutcomeState::Succeeded => {
-            let warnings = [unready_ports, silent_peers::final_warning, isolated_proxy];
+            let warnings = [
+                unready_ports,
+                unserved_requests,
+                silent_peers::final_warning,
+                isolated_proxy,
+            ];
             outcome.reason += &Vec::from_iter(
                 warnings
                     .iter()
@@ -100,6 +105,13 @@ fn isolated_proxy(state: &State, service: &Service) -> Option<String> {
     routes::proxies::isolation_warning(state)
 }
 
+fn unserved_requests(state: &State, service: &Service) -> Option<String> {
+    let name = &service.spec.name;
+    state.has_unserved_requests(service).then(|| {
+        format!("most requests to the new tasks of {name} had no response when its update ended; to find the cause: skep service logs {name}")
+    })
+}
+
 fn unready_ports(state: &State, service: &Service) -> Option<String> {
     let mut are_closed = None;
     for task in state
@@ -119,7 +131,7 @@ fn unready_ports(state: &State, service: &Service) -> Option<String> {
             format!("no task of {name} listens on a published port yet, so connections are refused")
         }
         false => {
-            format!("no task of {name} accepts the connections that wait at its published ports")
+            format!("no task of {name} serves the connections that wait at its published ports")
         }
     })
 }

@@ -35,7 +35,7 @@ use super::draft::Draft;
 use super::orchestrate::{Claim, claim};
 use super::routes::trial::Trial;
 use super::{attempt, restart, scale_down};
-use crate::state::{Change, State};
+use crate::state::{Change, State, UpdateCondition};
 
 pub(super) use adopt::adopt;
 pub use canary::{CanaryError, aborted, promoted, with_canary};
@@ -164,7 +164,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     } else if !(nowhere || waits) && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
-            None => complete(draft, &mut update),
+            None => complete(draft, service, &mut update),
         }
     }
     if update != *before {
@@ -349,12 +349,12 @@ fn finished(
         };
         // A restart is not watched again when the attempt before it has passed.
         let passed = attempt::previous(&draft.state, task).is_some_and(|before| {
-            let lifetime = attempt::lifetime(&draft.state, before);
-            lifetime.is_some_and(|lifetime| lifetime >= failure::watched_for(update))
+            attempt::monitored_time(&draft.state, before)
+                .is_some_and(|time| time >= failure::watched_for(update))
                 || attempt::succeeded(&draft.state, service, before)
         });
         let done = passed || task.status.state.ended() || update.failed.contains(&slot_tasks.slot);
-        match draft.state.times(task.id).running {
+        match draft.monitor_start(service, task) {
             _ if done => {}
             _ if draft.route_trial(service, task) != Trial::Passed => return false,
             Some(at) => {
@@ -373,7 +373,16 @@ fn finished(
     until <= draft.now
 }
 
-fn complete(draft: &Draft<'_>, update: &mut Update) {
+fn complete(draft: &mut Draft<'_>, service: &Service, update: &mut Update) {
+    if draft.leaves_requests_waiting(service) {
+        let condition = UpdateCondition {
+            revision: service.revision,
+            has_unserved_requests: true,
+            ..UpdateCondition::default()
+        };
+        draft.update_conditions.insert(service.id, condition);
+    }
+
     let (state, what) = match update.state {
         UpdateState::RollbackStarted => (UpdateState::RollbackCompleted, "rollback completed"),
         _ => (UpdateState::Completed, "update completed"),

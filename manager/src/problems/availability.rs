@@ -109,7 +109,7 @@ fn accepts_nothing(report: &mut Report<'_>, service: &Service) -> bool {
         ),
         false => (
             kind::SERVICE_IMPAIRED,
-            "its tasks hang or are overloaded: connections wait to be accepted",
+            "its tasks hang or are overloaded: connections wait to be served",
         ),
     };
     report

@@ -91,6 +91,7 @@ pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::Task
         stopped_accepting: condition.has_stopped_accepting,
         listened: condition.has_listened,
         listened_soon: condition.has_listened_soon,
+        listened_ms: condition.listened_at.map(ClusterTime::millis),
         stuck: condition.is_stuck,
         paused: condition.is_paused,
         lost_process: condition.lost_process,
@@ -106,6 +107,7 @@ pub(super) fn read_task(
         has_stopped_accepting: record.stopped_accepting,
         has_listened: record.listened,
         has_listened_soon: record.listened_soon,
+        listened_at: record.listened_ms.map(ClusterTime::from_millis),
         is_stuck: record.stuck,
         is_paused: record.paused,
         lost_process: record.lost_process,
@@ -124,6 +126,7 @@ pub(super) fn write_update(
         needs_request: condition.needs_request,
         closed_port: condition.has_closed_port,
         waits_for_image: condition.waits_for_image,
+        unserved_requests: condition.has_unserved_requests,
     }
 }
 
@@ -135,6 +138,7 @@ pub(super) fn read_update(
         needs_request: record.needs_request,
         has_closed_port: record.closed_port,
         waits_for_image: record.waits_for_image,
+        has_unserved_requests: record.unserved_requests,
     };
     Ok((wire::id(&record.service, "condition.service")?, condition))
 }

@@ -13,7 +13,7 @@ use skep_proto::task::{TaskCondition, TaskStatus};
 use super::listening::is_ready;
 use super::{Operation, SnapshotObject, State, sentences};
 
-/// What an unfinished update waits for.
+/// What an update waits for, or has ended with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct UpdateCondition {
@@ -21,10 +21,12 @@ pub struct UpdateCondition {
     pub(crate) revision: u64,
     /// Its version has failed its error rate before, so a quiet minute must not pass it.
     pub(crate) needs_request: bool,
-    /// It was paused because a task accepts no connection on a route's port.
+    /// It was paused because a task accepts no connection on a route's port, or never responds there.
     pub(crate) has_closed_port: bool,
     /// A pull is being repeated.
     pub(crate) waits_for_image: bool,
+    /// It was completed while most requests of its routes had got no response.
+    pub(crate) has_unserved_requests: bool,
 }
 
 impl State {
@@ -41,6 +43,13 @@ impl State {
         stored
             .filter(|condition| condition.revision == update.to)
             .unwrap_or_else(|| sentences::update_condition(service, update))
+    }
+
+    pub(crate) fn has_unserved_requests(&self, service: &Service) -> bool {
+        let stored = self.update_conditions.get(&service.id);
+        stored.is_some_and(|condition| {
+            condition.has_unserved_requests && condition.revision == service.revision
+        })
     }
 
     /// Returns the operation that goes with a new status. Most tasks have no condition, and need no record.
@@ -77,7 +86,7 @@ impl State {
     }
 
     /// Does nothing if the entry's change of the task was dropped.
-    pub(super) fn set_task_condition(&mut self, id: TaskId, condition: TaskCondition) {
+    pub(super) fn set_task_condition(&mut self, id: TaskId, mut condition: TaskCondition) {
         let Some(task) = self
             .task(id)
             .filter(|task| task.version == self.meta.index)
@@ -85,10 +94,10 @@ impl State {
         else {
             return;
         };
-        let before = self
-            .task_conditions
-            .insert(id, condition)
-            .unwrap_or_default();
+        let before = self.task_conditions.get(&id).copied().unwrap_or_default();
+        let listens = condition.has_listened && !task.status.state.ended();
+        condition.listened_at = before.listened_at.or(listens.then(|| self.time()));
+        self.task_conditions.insert(id, condition);
         if is_ready(before) != is_ready(condition)
             && self
                 .tasks_in(task.service, task.slot)

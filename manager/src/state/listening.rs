@@ -61,6 +61,22 @@ impl State {
         self.task_condition(task.id, &task.status).has_closed_ports
     }
 
+    pub(crate) fn accepts_connections(&self, task: &Task) -> bool {
+        self.task_conditions
+            .get(&task.id)
+            .copied()
+            .is_some_and(is_ready)
+    }
+
+    /// When a task was running and, if it has done so yet, listening on a published port.
+    pub(crate) fn ready_since(&self, task: &Task) -> Option<ClusterTime> {
+        let running = self.times(task.id).running?;
+        let condition = self.task_conditions.get(&task.id);
+        condition
+            .and_then(|condition| condition.listened_at)
+            .max(Some(running))
+    }
+
     pub(crate) fn port_wait(&self, service: &Service, task: &Task) -> Option<PortWait> {
         if task.status.state != TaskState::Running || service.spec.ports.is_empty() {
             return None;
@@ -104,12 +120,6 @@ impl State {
 
     /// Whether the predecessor of a task that is not known to accept connections still takes them.
     pub(super) fn is_covered_by_predecessor(&self, task: &Task) -> bool {
-        let accepts = |task: &Task| {
-            self.task_conditions
-                .get(&task.id)
-                .copied()
-                .is_some_and(is_ready)
-        };
         // The task of a service without published ports never reports on them.
         let publishes = |service: &Service| {
             service
@@ -120,11 +130,11 @@ impl State {
         };
         self.service(task.service)
             .is_some_and(|service| publishes(service))
-            && !accepts(task)
+            && !self.accepts_connections(task)
             && self.tasks_in(task.service, task.slot).any(|other| {
                 let is_on = |network| other.attachments.iter().any(|at| at.network == network);
                 other.created < task.created
-                    && accepts(other)
+                    && self.accepts_connections(other)
                     && self.serving(other) == Serving::Yes
                     && task.attachments.iter().all(|at| is_on(at.network))
             })

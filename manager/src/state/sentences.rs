@@ -26,6 +26,7 @@ pub(super) fn update_condition(service: &Service, update: &Update) -> UpdateCond
         has_closed_port: update.state == UpdateState::Paused
             && update.message.contains(PORT_CLOSED),
         waits_for_image: update.message.starts_with(WAITING_FOR_IMAGE),
+        has_unserved_requests: false,
     }
 }
 

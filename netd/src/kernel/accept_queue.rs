@@ -5,7 +5,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
-use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer};
+use netlink_packet_core::{
+    NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR, NetlinkBuffer, NlasIterator,
+};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 
@@ -13,6 +15,7 @@ use super::{blocking, netns, socket};
 
 pub(super) const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const TCP_SYN_RECV: u8 = 3;
+const TCP_CLOSE_WAIT: u8 = 8;
 const TCP_LISTEN: u8 = 10;
 /// A netlink header and `struct inet_diag_req_v2`.
 pub(super) const REQUEST_LEN: u16 = 72;
@@ -21,6 +24,12 @@ const QUEUE_OFFSET: usize = 56;
 /// Those of `idiag_sport` and `idiag_src`.
 const PORT_OFFSET: usize = 4;
 const ADDRESS_OFFSET: usize = 8;
+/// The length of that struct. Its attributes follow.
+const MESSAGE_LEN: usize = 72;
+/// The attribute with `struct tcp_info`, and the offsets of `tcpi_data_segs_in` and `tcpi_data_segs_out` there.
+const INET_DIAG_INFO: u16 = 2;
+const SEGMENTS_IN_OFFSET: usize = 152;
+const SEGMENTS_OUT_OFFSET: usize = 156;
 
 /// Returns the number of TCP connections in a network namespace that are in their handshake or not accepted yet.
 ///
@@ -54,6 +63,24 @@ pub async fn listening_ports(ns: OwnedFd) -> io::Result<Vec<(u16, u32)>> {
     Ok(ports.collect())
 }
 
+/// Returns the local port of each connection whose client has sent data and left, and which the program has neither
+/// responded to nor closed.
+///
+/// # Errors
+/// Fails if the kernel lacks `CONFIG_INET_TCP_DIAG`.
+pub async fn abandoned_connections(ns: OwnedFd) -> io::Result<Vec<u16>> {
+    let sockets = list(ns, 1 << TCP_CLOSE_WAIT).await?;
+    let ports = sockets.iter().filter_map(|payload| {
+        let info = NlasIterator::new(payload.get(MESSAGE_LEN..)?)
+            .map_while(Result::ok)
+            .find(|attribute| attribute.kind() == INET_DIAG_INFO)?;
+        let count = |offset| field(info.value(), offset).map(u32::from_ne_bytes);
+        let port = u16::from_be_bytes(field(payload, PORT_OFFSET)?);
+        (count(SEGMENTS_IN_OFFSET)? > 0 && count(SEGMENTS_OUT_OFFSET)? == 0).then_some(port)
+    });
+    Ok(ports.collect())
+}
+
 fn field<const N: usize>(payload: &[u8], offset: usize) -> Option<[u8; N]> {
     payload.get(offset..)?.first_chunk().copied()
 }
@@ -76,7 +103,12 @@ fn dump(socket: &Socket, family: i32, states: u32) -> io::Result<Vec<Vec<u8>>> {
     request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
     request.extend((NLM_F_REQUEST | NLM_F_DUMP).to_ne_bytes());
     request.extend([0; 8]);
-    request.extend([byte(family), byte(libc::IPPROTO_TCP), 0, 0]);
+    request.extend([
+        byte(family),
+        byte(libc::IPPROTO_TCP),
+        1 << (INET_DIAG_INFO - 1),
+        0,
+    ]);
     request.extend(states.to_ne_bytes());
     request.resize(REQUEST_LEN.into(), 0);
     socket.send(&request, 0)?;
@@ -98,11 +130,32 @@ fn dump(socket: &Socket, family: i32, states: u32) -> io::Result<Vec<Vec<u8>>> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
     use crate::kernel::{Kernel, LinuxKernel};
     use crate::names::Ns;
+
+    #[tokio::test]
+    async fn only_a_request_without_a_response_is_abandoned() {
+        for (request, response, is_abandoned) in
+            [("a", "", true), ("a", "b", false), ("", "", false)]
+        {
+            let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+            let address = listener.local_addr().unwrap();
+            let mut client = TcpStream::connect(address).unwrap();
+            let (mut server, _) = listener.accept().unwrap();
+            client.write_all(request.as_bytes()).unwrap();
+            server.write_all(response.as_bytes()).unwrap();
+            client.shutdown(std::net::Shutdown::Write).unwrap();
+            server.read_to_end(&mut Vec::new()).unwrap();
+
+            let ns = std::fs::File::open("/proc/thread-self/ns/net").unwrap();
+            let ports = abandoned_connections(ns.into()).await.unwrap();
+            assert_eq!(ports.contains(&address.port()), is_abandoned);
+        }
+    }
 
     #[tokio::test]
     async fn counts_the_queues_of_one_namespace() {

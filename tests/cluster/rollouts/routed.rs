@@ -127,3 +127,74 @@ fn each_bad_version_costs_one_replica_at_most_and_its_cause_is_in_the_log() {
         fails(cluster, migration, "  | no table");
     });
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_version_that_listens_late_and_never_responds_fails_on_a_published_port() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    load_image(&cluster, "works", "exec httpd -f -h /bin");
+    load_image(&cluster, "hangs", "sleep 7; exec nc -ll -p 80 -e sleep 999");
+    cluster.shell(
+        ON,
+        "skep service create --name web --replicas 3 -p 80:80 --stop-signal KILL \
+         --update-order start-first --update-failure-action rollback localhost/web:works",
+    );
+
+    let address = cluster.lab.address(ON).unwrap().into();
+    let (running, stopped) = mpsc::channel();
+    std::thread::scope(|scope| {
+        let _running = running;
+        scope.spawn(|| {
+            cluster
+                .lab
+                .in_network("outside", move || visit(address, &stopped))
+        });
+        fails(
+            &cluster,
+            "skep service update --image localhost/web:hangs web",
+            "published ports waiting",
+        );
+    });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_drain_keeps_a_task_or_warns_if_its_replacement_does_not_listen() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    load_image(
+        &cluster,
+        "local",
+        "[ $NODE = node-2 ] && exec httpd -f -h /bin; exec sleep 999",
+    );
+    cluster.skep_ok(ON, "node update --availability pause node-1");
+    for options in [
+        "published -p 8080:80",
+        "routed --route http://routed.test,port=80",
+        "kept --route http://kept.test,port=80 --update-order start-first",
+    ] {
+        cluster.shell(
+            ON,
+            &format!(
+                "skep service create --name {options} --update-monitor 2s \
+             -e NODE={{{{.Node.Hostname}}}} --stop-signal KILL localhost/web:local"
+            ),
+        );
+    }
+    cluster.skep_ok(ON, "node update --availability active node-1");
+
+    let late = cluster.skep_output(ON, "node drain --wait --timeout 75s node-2");
+    assert!(
+        late.code == 124 && late.err.contains("1 still to move"),
+        "{late:?}"
+    );
+    assert_eq!(cluster.running(ON, "kept").len(), 2);
+
+    cluster.skep_ok(ON, "service rm kept");
+    let done = cluster.skep_output(ON, "node drain --wait node-2");
+    for service in ["published", "routed"] {
+        assert!(
+            done.code == 0 && done.err.contains(&format!("Warning: service {service}:")),
+            "{done:?}"
+        );
+    }
+}

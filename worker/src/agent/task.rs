@@ -366,10 +366,10 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             (note.as_str(), !note.is_empty()),
             (CLOSED_PORTS, self.condition.has_closed_ports),
             (
-                "it has stopped accepting connections",
+                "it has stopped serving connections",
                 self.condition.has_stopped_accepting,
             ),
-            ("connections wait to be accepted", self.condition.is_stuck),
+            ("connections wait to be served", self.condition.is_stuck),
             (PAUSED, self.condition.is_paused),
         ];
         self.local.note = Vec::from_iter(

@@ -363,9 +363,7 @@ impl<S: Source + 'static> ContainerManager<S> {
     }
 
     pub(crate) async fn listening_ports(&self, task: TaskId) -> Option<Vec<(u16, u32)>> {
-        let pid = self.container(task).ok()?.pid()?;
-        let ns = std::fs::File::open(format!("/proc/{pid}/ns/net")).ok()?;
-        let ports = skep_netd::kernel::listening_ports(ns.into()).await;
+        let ports = skep_netd::kernel::listening_ports(self.open_netns(task)?).await;
         if let Err(error) = &ports {
             static WARNED: std::sync::Once = std::sync::Once::new();
             WARNED.call_once(|| {
@@ -373,6 +371,22 @@ impl<S: Source + 'static> ContainerManager<S> {
             });
         }
         ports.ok()
+    }
+
+    /// Fails only where [`Self::listening_ports`] does, which logs the error.
+    pub(crate) async fn abandoned_connections(&self, task: TaskId) -> Option<Vec<u16>> {
+        skep_netd::kernel::abandoned_connections(self.open_netns(task)?)
+            .await
+            .ok()
+    }
+
+    fn open_netns(&self, task: TaskId) -> Option<std::os::fd::OwnedFd> {
+        let pid = self.container(task).ok()?.pid()?;
+        Some(
+            std::fs::File::open(format!("/proc/{pid}/ns/net"))
+                .ok()?
+                .into(),
+        )
     }
 
     pub(crate) fn received_connections(&self, task: TaskId) -> Option<u64> {

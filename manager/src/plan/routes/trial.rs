@@ -19,10 +19,15 @@ use crate::state::State;
 use crate::state::routes::is_route_label;
 use crate::state::sentences::PORT_CLOSED;
 
+pub(crate) const MONITOR_ADVICE: &str =
+    "if the program needs more time, add a health check or raise --update-monitor";
+
 /// So many clients without a response are no coincidence.
 const MIN_UNANSWERED: u64 = 3;
 /// The number of an update's new tasks that the proxies watch for a hang until its end.
 const WATCHED_TASKS: usize = 16;
+/// A proxy has connected to a task that listens, and has reported that, within this time.
+const REPORT_DELAY: Duration = Duration::from_millis(500);
 
 /// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -269,11 +274,17 @@ impl ProxyReports {
         }
     }
 
-    /// Judges a new task that leaves requests waiting and has served none. A maximum error rate covers that by itself.
+    /// Judges a new task that leaves its requests waiting. A maximum error rate covers that by itself.
     fn hang(&self, state: &State, service: &Service, task: &Task) -> Option<Trial> {
         let sum = self.sum([task.id].into_iter());
-        if sum.errors < sum.requests
-            || sum.unanswered.saturating_add(sum.pending) < MIN_UNANSWERED
+        // Beside requests that are served, those that still wait may be long polls.
+        let suspect = if sum.served() == 0 {
+            sum.waiting()
+        } else {
+            sum.unanswered
+        };
+        if suspect < MIN_UNANSWERED
+            || suspect <= sum.served()
             || !is_new_backend(state, service, task)
             || RoutingOptions::of(&service.spec.labels)
                 .max_error_rate
@@ -282,28 +293,66 @@ impl ProxyReports {
             return None;
         }
 
-        let reports = self
-            .nodes
-            .values()
-            .filter_map(|report| report.tasks.get(&task.id));
-        let open_for = reports
-            .filter_map(|report| match report.ports {
-                Ports::Open(time) => Some(time),
-                Ports::Closed { .. } => None,
-            })
-            .max()?;
+        let open_for = self.open_for(task.id)?;
         let limit = time_limit(state, service).max(service.updating()?.config.monitor);
         // A rollback would interrupt the migration of a task with data.
         if open_for >= limit
+            && sum.served() == 0
             && sum.unanswered >= MIN_UNANSWERED
             && sum.pending > 0
             && !data::has_local_data(&service.spec.task)
         {
             return Some(Trial::Failed(format!(
-                "serves none of the requests of its route after {limit:?}"
+                "serves none of the requests of its route after {limit:?}; {MONITOR_ADVICE}"
             )));
         }
         (open_for < limit.saturating_mul(2)).then_some(Trial::Unproven)
+    }
+
+    fn ports(&self, task: TaskId) -> impl Iterator<Item = Ports> {
+        self.nodes
+            .values()
+            .filter_map(move |report| Some(report.tasks.get(&task)?.ports))
+    }
+
+    fn open_for(&self, task: TaskId) -> Option<Duration> {
+        let times = self.ports(task).filter_map(|ports| match ports {
+            Ports::Open(time) => Some(time),
+            Ports::Closed { .. } => None,
+        });
+        times.max()
+    }
+
+    /// How much of its `age` a task has taken to listen. The limit keeps a stale report from stalling an update.
+    pub(crate) fn time_to_listen(
+        &self,
+        state: &State,
+        service: &Service,
+        task: TaskId,
+        age: Duration,
+    ) -> Option<Duration> {
+        let time = age
+            .saturating_sub(self.open_for(task)?)
+            .saturating_sub(REPORT_DELAY);
+        Some(time.min(time_limit(state, service)))
+    }
+
+    /// Whether no proxy can connect to a task, while other tasks serve the routes of its service.
+    pub(crate) fn is_served_without(&self, state: &State, service: &Service, task: TaskId) -> bool {
+        self.ports(task).next().is_some()
+            && self.open_for(task).is_none()
+            && requested(state, &service.spec)
+                .iter()
+                .all(|route| self.unconnected(state, route, 0).is_none())
+    }
+
+    /// Whether most requests to the new tasks of an update have got no response.
+    pub(crate) fn leaves_requests_waiting(&self, state: &State, service: &Service) -> bool {
+        let new = state
+            .tasks_of(service.id)
+            .filter(|task| is_new_backend(state, service, task));
+        let sum = self.sum(new.map(|task| task.id));
+        sum.waiting() > sum.served()
     }
 
     /// Whether some proxy works, and none that does has answered for the state at `index` yet.
@@ -393,6 +442,14 @@ struct Sum {
 }
 
 impl Sum {
+    fn served(&self) -> u64 {
+        self.requests.saturating_sub(self.errors)
+    }
+
+    fn waiting(&self) -> u64 {
+        self.unanswered.saturating_add(self.pending)
+    }
+
     /// Whether the share of errors is above a rate in parts per million.
     fn exceeds(&self, rate: u128) -> bool {
         u128::from(self.errors).saturating_mul(1_000_000)

@@ -116,8 +116,7 @@ fn ended_while_watched(state: &State, service: &Service, task: &Task, update: &U
         TaskState::Complete => !attempt::succeeded(state, service, task),
         _ => false,
     };
-    by_itself
-        && attempt::lifetime(state, task).is_none_or(|lifetime| lifetime < watched_for(update))
+    by_itself && attempt::monitored_time(state, task).is_none_or(|time| time < watched_for(update))
 }
 
 /// Whether a task has crashed after its monitor time, and is not the first of its update to do so.

@@ -45,7 +45,7 @@ pub(super) fn remaining_slots(
             && !task.status.error.is_empty()
             && !(draft.state.tasks_in(service.id, slot_tasks.slot))
                 .any(|lost| draft.state.can_return(lost));
-        match survives_at(&draft.state, service, task, update) {
+        match survives_at(draft, service, task, update) {
             Some(_) if draft.route_trial(service, task) != Trial::Passed => {
                 on_trial.push(task.created);
             }
@@ -100,14 +100,17 @@ fn has_new_contents(service: &Service, update: &Update) -> bool {
 
 /// When a new task, or the attempt before it, has run for the monitor time or has succeeded.
 fn survives_at(
-    state: &State,
+    draft: &Draft<'_>,
     service: &Service,
     task: &Task,
     update: &Update,
 ) -> Option<ClusterTime> {
+    let state = &draft.state;
     let of = |task: &Task| {
         let times = state.times(task.id);
-        let monitored = times.running.map(|at| at.after(update.config.monitor));
+        let monitored = draft
+            .monitor_start(service, task)
+            .map(|at| at.after(update.config.monitor));
         match task.status.state {
             TaskState::Running => monitored,
             _ if attempt::succeeded(state, service, task) => {

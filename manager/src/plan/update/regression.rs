@@ -12,6 +12,7 @@ use skep_proto::task::{Task, TaskState};
 use super::failure;
 use crate::plan::draft::Draft;
 use crate::plan::routes::proxies::LISTEN_ADVICE;
+use crate::plan::routes::trial::MONITOR_ADVICE;
 use crate::plan::{data, filter, orchestrate, stop};
 use crate::state::listening::{PortState, PortWait};
 use crate::state::{Impairment, Serving, State};
@@ -80,7 +81,9 @@ pub(super) fn failure(
         Regression::Ports(wait) => {
             let limit = wait.limit.max(failure::watched_for(update));
             let reason = if wait.ports == PortState::Stuck {
-                format!("leaves the connections to its published ports waiting after {limit:?}")
+                format!(
+                    "leaves the connections to its published ports waiting after {limit:?}; {MONITOR_ADVICE}"
+                )
             } else {
                 format!("listens on none of its published ports after {limit:?}; {LISTEN_ADVICE}")
             };

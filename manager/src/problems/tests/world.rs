@@ -40,6 +40,7 @@ pub(crate) struct World {
     pub(crate) confirms_encryption: bool,
     pub(crate) images_have_volumes: bool,
     pub(crate) heard: plan::LastHeard,
+    pub(crate) proxies: Option<plan::routes::ProxyReports>,
     pub(crate) voters: Voters,
     pub(crate) boot_id: Option<String>,
     pub(crate) stalled: BTreeSet<NodeId>,
@@ -69,6 +70,7 @@ impl World {
             confirms_encryption: true,
             images_have_volumes: false,
             heard: plan::LastHeard::default(),
+            proxies: None,
             voters: Voters::default(),
             boot_id: None,
             stalled: BTreeSet::new(),
@@ -281,6 +283,7 @@ impl World {
             observed.reached.extend(self.facts.unresponsive.keys());
             observed.stalled.clone_from(&self.stalled);
             observed.heard.clone_from(&self.heard);
+            observed.proxies = self.proxies.clone().unwrap_or_default();
             observed.voters.clone_from(&self.voters);
             observed.boot_id.clone_from(&self.boot_id);
             observed.shutting_down.clone_from(&self.shutting_down);

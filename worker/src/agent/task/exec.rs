@@ -137,6 +137,14 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::ready(None)
     }
 
+    /// Returns the port of each connection that is still open, although its client has left without a response.
+    fn abandoned_connections(
+        &self,
+        _task: TaskId,
+    ) -> impl Future<Output = Option<Vec<u16>>> + Send {
+        std::future::ready(None)
+    }
+
     /// Returns how many TCP connections the container has received, accepted or not.
     fn received_connections(&self, _task: TaskId) -> Option<u64> {
         None
@@ -318,6 +326,10 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         task: TaskId,
     ) -> impl Future<Output = Option<Vec<(u16, u32)>>> + Send {
         Self::listening_ports(self, task)
+    }
+
+    fn abandoned_connections(&self, task: TaskId) -> impl Future<Output = Option<Vec<u16>>> + Send {
+        Self::abandoned_connections(self, task)
     }
 
     fn received_connections(&self, task: TaskId) -> Option<u64> {

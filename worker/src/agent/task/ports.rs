@@ -24,6 +24,8 @@ const MAX_QUICK_CHECKS: u32 = 150;
 const TRIAL_CHECKS: u32 = 12;
 /// Failed checks in a row after which it counts as stuck meanwhile.
 const TRIAL_FAILURES: u32 = 2;
+/// After its trial, so many clients in a row must give up before a check fails.
+const MIN_ABANDONED: u64 = 3;
 
 pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     let own = view
@@ -33,12 +35,41 @@ pub(crate) fn targets(view: &View, service: ServiceId) -> Vec<u16> {
     own.map(|port| port.target).collect()
 }
 
+/// Counts the clients that have given up. A server whose threads all hang still accepts their connections.
+#[derive(Default)]
+struct Abandoned {
+    /// The connections received when it was last counted.
+    received: u64,
+    /// The highest number of connections that were not abandoned. It grows while the program works.
+    others: u64,
+    open: u64,
+    /// The part of `open` from before the program last worked.
+    earlier: u64,
+}
+
+impl Abandoned {
+    fn record(&mut self, received: u64, open: u64) {
+        let others = received.saturating_sub(open);
+        if others > self.others || open < self.earlier {
+            self.others = others;
+            self.earlier = open;
+        }
+        self.received = received;
+        self.open = open;
+    }
+
+    fn in_a_row(&self) -> u64 {
+        self.open.saturating_sub(self.earlier)
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct PortCheck {
+    abandoned: Abandoned,
     /// The ports when one of them first was open.
     opened: Vec<u16>,
     queued: u32,
-    /// The connections accepted so far. Read only while some wait.
+    /// The connections accepted so far.
     accepted: Option<u64>,
     checks: usize,
     passes: u32,
@@ -61,18 +92,32 @@ impl PortCheck {
             let delay = self.delay();
             sleep_until(*self.due.get_or_insert_with(|| Instant::now() + delay)).await;
             let listeners = exec.listening_ports(task).await;
+            let received = exec.received_connections(task);
+            if let Some(received) = received.filter(|received| self.may_have_abandoned(*received))
+                && let Some(found) = exec.abandoned_connections(task).await
+            {
+                let open = found
+                    .iter()
+                    .map(|port| u64::from(self.opened.contains(port)));
+                self.abandoned.record(received, open.sum());
+            }
             self.checks = self.checks.saturating_add(1);
             self.due = None;
 
             if let Some(listeners) = listeners {
-                let has_queue = listeners.iter().any(|(_, queued)| *queued > 0);
-                let received = has_queue.then(|| exec.received_connections(task));
-                self.record(ports, &listeners, received.flatten(), &mut condition);
+                self.record(ports, &listeners, received, &mut condition);
             }
         }
         condition.has_listened_soon |=
             condition.has_listened && age.saturating_add(began.elapsed()) < SOON;
         condition
+    }
+
+    /// To find them, the kernel searches all sockets of the machine, so an idle task is skipped.
+    fn may_have_abandoned(&self, received: u64) -> bool {
+        received != self.abandoned.received
+            || self.abandoned.open > 0
+            || (received > 0 && self.passes < TRIAL_CHECKS)
     }
 
     fn delay(&self) -> Duration {
@@ -104,9 +149,17 @@ impl PortCheck {
         // Under a steady load, the queue of a working program keeps its length.
         let waiting: u64 = listeners.iter().map(|(_, queued)| u64::from(*queued)).sum();
         let accepted = received.map(|received| received.saturating_sub(waiting));
-        let has_accepted = self.accepted.is_some() && accepted > self.accepted;
-        if queued
-            .is_some_and(|queued| queued == 0 || queued < self.queued || has_accepted || was_closed)
+        let has_accepted = accepted.is_none() || accepted > self.accepted;
+        let min_abandoned = if self.passes < TRIAL_CHECKS {
+            1
+        } else {
+            MIN_ABANDONED
+        };
+        let hangs = self.abandoned.in_a_row() >= min_abandoned;
+        if !hangs
+            && queued.is_some_and(|queued| {
+                queued == 0 || queued < self.queued || has_accepted || was_closed
+            })
         {
             self.failures = 0;
             self.passes = self.passes.saturating_add(1);
@@ -123,7 +176,7 @@ impl PortCheck {
         condition.has_closed_ports =
             queued.is_none() && (has_never_opened || condition.has_stopped_accepting);
         // A server that replaces its hung workers accepts a connection now and then.
-        condition.is_stuck = self.queued > 0
+        condition.is_stuck = (self.queued > 0 || hangs)
             && self.passes < TRIAL_CHECKS
             && (condition.is_stuck || self.failures >= TRIAL_FAILURES);
     }
@@ -179,6 +232,27 @@ mod tests {
         for received in 8..40 {
             let found = task.see((80, 8), received, 1);
             assert!(!found.is_stuck && !found.has_stopped_accepting);
+        }
+    }
+
+    #[test]
+    fn a_program_hangs_if_all_its_clients_give_up() {
+        for (served_per_check, hangs) in [(0, true), (1, false)] {
+            for passes in [1, TRIAL_CHECKS] {
+                let mut task = Checked::default();
+                task.see((80, 0), 0, passes);
+                for abandoned in 0..20 {
+                    let received = 1 + abandoned * (1 + served_per_check);
+                    task.check.abandoned.record(received, abandoned);
+                    task.see((80, 0), received, 1);
+                }
+                assert_eq!(task.condition.has_stopped_accepting, hangs);
+                assert_eq!(task.condition.is_stuck, hangs && passes == 1);
+
+                task.check.abandoned.record(40, 0);
+                let recovered = task.see((80, 0), 40, 1);
+                assert!(!recovered.is_stuck && !recovered.has_stopped_accepting);
+            }
         }
     }
 

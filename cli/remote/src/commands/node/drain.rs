@@ -5,9 +5,11 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
+use futures_util::future::join_all;
 use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, NodeState};
+use skep_proto::rollout::Request;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire::{self, v1, v2};
 
@@ -22,6 +24,8 @@ use crate::output;
 const EXIT_TIMED_OUT: u8 = 124;
 /// The interval between polls.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Limits the wait for the state of the moved services, which only leads to warnings.
+const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Slots = BTreeSet<(ServiceId, Slot)>;
 
@@ -94,7 +98,7 @@ async fn drain(
         }
         moves::off_node(client, &reference).await?;
     }
-    let mut moving = match args.wait && !args.force {
+    let moving = match args.wait && !args.force {
         true => to_move(client, &reference).await?,
         false => Slots::new(),
     };
@@ -109,9 +113,52 @@ async fn drain(
     if !args.wait {
         return Ok(ExitCode::SUCCESS);
     }
+
+    let services = BTreeSet::from_iter(moving.iter().map(|(service, _)| *service));
+    let code = wait(client, args, &reference, moving, deadline).await?;
+    if code == ExitCode::SUCCESS {
+        let checks = services
+            .into_iter()
+            .map(|service| tokio::time::timeout(WARNING_TIMEOUT, service_warning(client, service)));
+        for warning in join_all(checks).await.into_iter().flatten().flatten() {
+            output::notice(&warning);
+        }
+    }
+    Ok(code)
+}
+
+/// Says why the clients of a service may fail although its tasks run, as a deploy would.
+async fn service_warning(client: &Client, service: ServiceId) -> Option<String> {
+    let message = v1::WatchServiceRequest {
+        reference: service.to_string(),
+        rollout: Some(Request::NEWEST.into()),
+    };
+    let mut stream = client
+        .api()
+        .stream(rpc::WATCH_SERVICE, &message)
+        .await
+        .ok()?;
+    let progress = stream.message().await.ok()??;
+    let outcome = progress.outcome?;
+    let is_about_tasks = matches!(
+        outcome.state(),
+        v1::RolloutState::Succeeded | v1::RolloutState::InProgress | v1::RolloutState::Failed
+    );
+    let name = &progress.tasks.first()?.service_name;
+    (is_about_tasks && !outcome.reason.is_empty())
+        .then(|| format!("Warning: service {name}: {}", outcome.reason))
+}
+
+async fn wait(
+    client: &Client,
+    args: &DrainArgs,
+    reference: &str,
+    mut moving: Slots,
+    deadline: Option<Instant>,
+) -> anyhow::Result<ExitCode> {
     let (mut last, mut lagged) = (None, Vec::new());
     loop {
-        let (node, here) = still_there(client, &reference).await?;
+        let (node, here) = still_there(client, reference).await?;
         let mut lagging = lagging(client, &(&moving - &here)).await?;
         // A job that has failed on the node was not moved.
         lagging.retain(|task| task.node != Some(node));

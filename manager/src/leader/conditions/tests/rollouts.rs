@@ -346,25 +346,30 @@ fn a_program_that_has_started_slowly_gets_more_time() {
     report_ports(&mut world, &new, true);
     run_heard(&mut world, 200);
     report_ports(&mut world, &new, false);
-    run_heard(&mut world, 5);
+    run_heard(&mut world, 7);
     assert_eq!(verdict(&world), OutcomeState::Succeeded);
 }
 
-#[test]
-fn a_drain_keeps_a_task_until_its_replacement_listens() {
-    let (mut world, old) = with_listener(publish);
+/// Drains the first node, and returns the replacement of its task.
+fn drain(world: &mut World, old: &Task) -> Arc<Task> {
     world.edit_node(1, |node| {
         node.spec.availability = skep_proto::node::Availability::Surge
     });
     let new = (0..30).find_map(|_| {
-        run_heard(&mut world, 1);
+        run_heard(world, 1);
         world
             .state
             .tasks_of(old.service)
             .find(|task| task.id != old.id && task.status.state == TaskState::Running)
             .cloned()
     });
-    let new = new.unwrap();
+    new.unwrap()
+}
+
+#[test]
+fn a_drain_keeps_a_task_until_its_replacement_listens() {
+    let (mut world, old) = with_listener(publish);
+    let new = drain(&mut world, &old);
     assert_eq!(backends(&world), [1]);
     report_ports(&mut world, &new, true);
     run_heard(&mut world, 30);
@@ -384,7 +389,60 @@ fn a_task_that_a_restarted_daemon_finds_closed_is_down() {
 }
 
 #[test]
-fn a_routed_version_fails_if_it_leaves_all_requests_waiting() {
+fn a_drain_goes_on_without_a_listener_only_if_the_program_may_wait_for_a_lock() {
+    for (change, is_kept) in [
+        (starts_first as fn(&mut ServiceSpec), true),
+        (publish, false),
+    ] {
+        let (mut world, old) = with_listener(change);
+        let new = drain(&mut world, &old);
+        report_ports(&mut world, &new, true);
+        run_heard(&mut world, 90);
+        assert_eq!(is_wanted(&world, &old), is_kept);
+    }
+}
+
+#[test]
+fn a_drain_waits_for_the_port_check_of_a_paused_node() {
+    let (mut world, old) = with_listener(publish);
+    drain(&mut world, &old);
+    world.run(5);
+    assert!(is_wanted(&world, &old));
+    run_heard(&mut world, 2);
+    assert!(!is_wanted(&world, &old));
+}
+
+#[test]
+fn the_monitor_time_starts_when_a_task_listens() {
+    for (crashes, expected) in [
+        (true, OutcomeState::Paused),
+        (false, OutcomeState::Succeeded),
+    ] {
+        let (mut world, _) = with_listener(publish);
+        world.set_image("web", "works-too");
+        let new = await_new_task(&mut world);
+        report_ports(&mut world, &new, true);
+        run_heard(&mut world, 20);
+        report_ports(&mut world, &new, false);
+        run_heard(&mut world, 3);
+        assert!(world.service("web").updating().is_some());
+        assert_eq!(world.state.reloaded(), world.state);
+
+        if crashes {
+            let mut status = TaskStatus::of(TaskState::Failed, world.facts.wall);
+            status.exit_code = Some(1);
+            world.change(Change::Observed {
+                task: new.id,
+                status,
+            });
+        }
+        run_heard(&mut world, 4);
+        assert_eq!(verdict(&world), expected);
+    }
+}
+
+/// Returns a cluster in which a routed service is being updated, and its new task.
+fn with_routed_update() -> (World, Arc<Task>) {
     let mut world = with_web(|spec| {
         spec.labels.insert(
             "skep.route".to_owned(),
@@ -393,24 +451,62 @@ fn a_routed_version_fails_if_it_leaves_all_requests_waiting() {
     });
     world.set_image("web", "works-too");
     let task = await_new_task(&mut world);
-    let trial = |seconds, served: u64, unanswered, pending| {
-        let details = TaskReport {
-            ports: Ports::Open(Duration::from_secs(seconds)),
-            refused: 0,
-            reset: 0,
-            unanswered,
-            pending,
-        };
-        let report = ProxyReport {
-            samples: [(task.id, (served + unanswered, unanswered))].into(),
-            tasks: [(task.id, details)].into(),
-            ..ProxyReport::default()
-        };
-        let nodes = [(FIRST, Arc::new(report))].into();
-        ProxyReports { nodes }.trial(&world.state, &world.service("web"), &task)
+    (world, task)
+}
+
+fn proxy_reports(
+    task: &Task,
+    open_for: u64,
+    [served, unanswered, pending]: [u64; 3],
+) -> ProxyReports {
+    let details = TaskReport {
+        ports: Ports::Open(Duration::from_secs(open_for)),
+        refused: 0,
+        reset: 0,
+        unanswered,
+        pending,
     };
-    assert_eq!(trial(2, 0, 0, 1), Trial::Passed);
-    assert_eq!(trial(2, 0, 0, 3), Trial::Unproven);
-    assert_eq!(trial(61, 1, 9, 3), Trial::Passed);
-    assert!(matches!(trial(61, 0, 9, 3), Trial::Failed(_)));
+    let report = ProxyReport {
+        index: u64::MAX,
+        samples: [(task.id, (served + unanswered, unanswered))].into(),
+        tasks: [(task.id, details)].into(),
+        ..ProxyReport::default()
+    };
+    let nodes = [(FIRST, Arc::new(report))].into();
+    ProxyReports { nodes }
+}
+
+#[test]
+fn a_routed_version_fails_if_it_leaves_all_requests_waiting() {
+    let (world, task) = with_routed_update();
+    let trial = |seconds, counts| {
+        proxy_reports(&task, seconds, counts).trial(&world.state, &world.service("web"), &task)
+    };
+    assert_eq!(trial(2, [0, 0, 1]), Trial::Passed);
+    assert_eq!(trial(2, [0, 0, 3]), Trial::Unproven);
+    assert_eq!(trial(2, [1, 0, 30]), Trial::Passed);
+    assert_eq!(trial(61, [1, 9, 3]), Trial::Unproven);
+    assert_eq!(trial(61, [10, 9, 3]), Trial::Passed);
+    assert!(matches!(trial(61, [0, 9, 3]), Trial::Failed(_)));
+}
+
+#[test]
+fn a_routed_version_is_monitored_once_it_listens_and_warns_of_waiting_requests() {
+    for (served, warns) in [(0, true), (1, false)] {
+        let (mut world, task) = with_routed_update();
+        world.proxies = Some(proxy_reports(&task, 1, [0; 3]));
+        run_heard(&mut world, 20);
+        assert!(world.service("web").updating().is_some());
+
+        world.proxies = Some(proxy_reports(&task, 6, [served, 0, 1]));
+        run_heard(&mut world, 2);
+        let (outcome, _) = plan::outcome(
+            &world.state.reloaded(),
+            &world.service("web"),
+            Request::NEWEST,
+            world.facts.now,
+        );
+        assert_eq!(outcome.state, OutcomeState::Succeeded);
+        assert_eq!(outcome.reason.contains("had no response"), warns);
+    }
 }
