@@ -371,8 +371,11 @@ fn a_wrong_port_during_an_unfinished_update_takes_no_site_down() {
     assert!(undone.update().state.rolls_back());
     assert_eq!(undone.service().spec.labels["skep.route"], ROUTE);
 
+    // The new port has its own monitor time.
     updating.revise(wrong_port);
     updating.run_with_ports(OPEN);
+    assert_eq!(updating.update().state, UpdateState::Updating);
+    updating.run_with_ports(Ports::Open(Duration::from_secs(150)));
     assert_eq!(updating.update().state, UpdateState::Completed);
     assert_eq!(ports(&updating), [81]);
 }
