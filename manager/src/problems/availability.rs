@@ -20,6 +20,8 @@ const OUTAGE_GRACE: Duration = Duration::from_secs(8);
 const RETURN_TIME: Duration = Duration::from_secs(11);
 /// A task in a crash loop that has run for this long serves again.
 const SERVES_AFTER: Duration = Duration::from_secs(10);
+/// A new task whose connections wait is listed once it has run for so long.
+const STUCK_AFTER: Duration = Duration::from_secs(8);
 
 /// The tasks of a crash loop run for moments, which must not change its severity each time.
 pub(super) fn is_down(report: &mut Report<'_>, service: &Service, all_crash: bool) -> bool {
@@ -36,7 +38,7 @@ pub(super) fn is_down(report: &mut Report<'_>, service: &Service, all_crash: boo
 /// Runs after the rules that know a more specific cause.
 pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     let state = report.state;
-    if accepts_nothing(report, service) {
+    if report_unserved_ports(report, service) {
         return;
     }
 
@@ -82,23 +84,43 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotT
     }
 }
 
-/// Reports a service whose tasks have all stopped accepting connections. One that still listens may only be overloaded.
-fn accepts_nothing(report: &mut Report<'_>, service: &Service) -> bool {
+/// Reports a service whose tasks have stopped accepting connections. One that still listens may only be overloaded.
+fn report_unserved_ports(report: &mut Report<'_>, service: &Service) -> bool {
     let state = report.state;
     let serving = || {
         state
             .tasks_of(service.id)
             .filter(|task| state.serving(task) != Serving::No)
     };
-    if report.has_critical_problem()
-        || serving().next().is_none()
-        || !serving().all(|task| {
-            state
-                .task_condition(task.id, &task.status)
-                .has_stopped_accepting
-        })
-    {
+    let is_stuck_for_long = |report: &mut Report<'_>, task: &Task| {
+        state.task_condition(task.id, &task.status).is_stuck
+            && state
+                .times(task.id)
+                .running
+                .is_some_and(|at| report.has_come(at.after(STUCK_AFTER)))
+    };
+    if report.has_critical_problem() || serving().next().is_none() {
         return false;
+    }
+    if !serving().all(|task| state.has_stopped_accepting(task) || is_stuck_for_long(report, task)) {
+        let has_replica = serving()
+            .any(|task| state.serving(task) == Serving::Yes && state.accepts_connections(task));
+        let Some(task) = serving().find(|task| has_replica && state.has_stopped_accepting(task))
+        else {
+            return false;
+        };
+        let cause = format!(
+            "{} no longer serves its published ports, so other tasks get its connections",
+            task_name(service, task)
+        );
+        report
+            .add(kind::SERVICE_IMPAIRED, Subject::Service(service), &cause)
+            .critical_if(false)
+            .advise(
+                "a health check would restart it; to find the cause",
+                &format!("skep service logs {}", service.spec.name),
+            );
+        return true;
     }
 
     let are_closed = serving().all(|task| state.has_closed_ports(task));

@@ -96,12 +96,18 @@ impl State {
         };
         let before = self.task_conditions.get(&id).copied().unwrap_or_default();
         let listens = condition.has_listened && !task.status.state.ended();
-        condition.listened_at = before.listened_at.or(listens.then(|| self.time()));
+        // A task may catch up only because it has lost its traffic, so it is monitored again.
+        let has_recovered = before.is_stuck && !condition.is_stuck;
+        condition.listened_at = before
+            .listened_at
+            .filter(|_| !(has_recovered && listens))
+            .or(listens.then(|| self.time()));
         self.task_conditions.insert(id, condition);
-        if is_ready(before) != is_ready(condition)
+        let hands_over = is_ready(before) != is_ready(condition)
             && self
                 .tasks_in(task.service, task.slot)
-                .any(|other| other.id != id && !other.status.state.ended())
+                .any(|other| other.id != id && !other.status.state.ended());
+        if (hands_over || before.has_stopped_accepting != condition.has_stopped_accepting)
             && let Some(node) = task.node
         {
             self.touch_networks_of(node);

@@ -36,7 +36,9 @@ impl State {
         if serving.impaired_by(Cause::Outdated).is_some() && self.has_serving_replica(task) {
             return Some(EndpointState::Draining);
         }
-        if serving != Serving::No && self.is_covered_by_predecessor(task) {
+        if serving != Serving::No
+            && (self.is_covered_by_predecessor(task) || self.is_covered_by_replica(task))
+        {
             return Some(EndpointState::Draining);
         }
         if serving != Serving::No {

@@ -41,7 +41,10 @@ impl PortWait {
 }
 
 pub(super) fn is_ready(condition: TaskCondition) -> bool {
-    condition.has_listened && !condition.has_closed_ports && !condition.is_stuck
+    condition.has_listened
+        && !condition.has_closed_ports
+        && !condition.is_stuck
+        && !condition.has_stopped_accepting
 }
 
 /// The ports that remain may be unused ones.
@@ -54,6 +57,11 @@ fn only_removes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
         BTreeSet::from_iter(ports.map(|port| port.target))
     });
     after != before && after.is_subset(&before)
+}
+
+fn has_networks_of(task: &Task, other: &Task) -> bool {
+    let is_on = |network| task.attachments.iter().any(|at| at.network == network);
+    other.attachments.iter().all(|at| is_on(at.network))
 }
 
 impl State {
@@ -118,6 +126,22 @@ impl State {
             .is_some_and(|wait| wait.ports == PortState::Closed)
     }
 
+    pub(crate) fn has_stopped_accepting(&self, task: &Task) -> bool {
+        self.task_conditions
+            .get(&task.id)
+            .is_some_and(|condition| condition.has_stopped_accepting)
+    }
+
+    /// Whether another task can take the connections that a task no longer serves.
+    pub(super) fn is_covered_by_replica(&self, task: &Task) -> bool {
+        self.has_stopped_accepting(task)
+            && self.tasks_of(task.service).any(|other| {
+                !self.has_stopped_accepting(other)
+                    && self.serving(other) == Serving::Yes
+                    && has_networks_of(other, task)
+            })
+    }
+
     /// Whether the predecessor of a task that is not known to accept connections still takes them.
     pub(super) fn is_covered_by_predecessor(&self, task: &Task) -> bool {
         // The task of a service without published ports never reports on them.
@@ -132,11 +156,10 @@ impl State {
             .is_some_and(|service| publishes(service))
             && !self.accepts_connections(task)
             && self.tasks_in(task.service, task.slot).any(|other| {
-                let is_on = |network| other.attachments.iter().any(|at| at.network == network);
                 other.created < task.created
                     && self.accepts_connections(other)
                     && self.serving(other) == Serving::Yes
-                    && task.attachments.iter().all(|at| is_on(at.network))
+                    && has_networks_of(other, task)
             })
     }
 }

@@ -510,3 +510,45 @@ fn a_routed_version_is_monitored_once_it_listens_and_warns_of_waiting_requests()
         assert_eq!(outcome.reason.contains("had no response"), warns);
     }
 }
+
+#[test]
+fn a_replica_that_hangs_is_listed_and_loses_its_traffic_unless_all_do() {
+    let mut world = with_web(|spec| {
+        publish(spec);
+        spec.mode = Mode::Replicated { replicas: 2 };
+    });
+    let tasks = Vec::from_iter(world.state.tasks_of(world.service("web").id).cloned());
+    for (hung, live) in [(0, 2), (1, 1), (2, 2), (0, 2)] {
+        for (index, task) in tasks.iter().enumerate() {
+            let has_stopped_accepting = index < hung;
+            let condition = skep_proto::message!(TaskCondition {
+                has_listened: true,
+                has_stopped_accepting
+            });
+            report(&mut world, task, condition);
+        }
+        run_heard(&mut world, 70);
+        assert_eq!(backends(&world).len(), live);
+        assert_eq!(world.names().contains(&"service-impaired"), hung > 0);
+    }
+}
+
+#[test]
+fn a_stuck_task_is_listed_and_is_monitored_again_when_it_catches_up() {
+    let (mut world, _) = with_listener(publish);
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    let condition = skep_proto::message!(TaskCondition {
+        has_listened: true,
+        is_stuck: true
+    });
+    report(&mut world, &new, condition);
+    run_heard(&mut world, 12);
+    assert!(world.names().contains(&"service-impaired"));
+
+    report_ports(&mut world, &new, false);
+    run_heard(&mut world, 3);
+    assert!(world.service("web").updating().is_some());
+    run_heard(&mut world, 4);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
