@@ -64,7 +64,16 @@ impl Sample {
         self.watched.lock().retain(|timer| timer.strong_count() > 0);
         let mut seconds = self.seconds.lock();
         if !seconds.is_empty() {
+            let expired = seconds
+                .get(SAMPLE_SECONDS - 1)
+                .map_or(0, |counts| counts.unanswered);
             seconds.truncate(SAMPLE_SECONDS - 1);
+            // A task that hangs has not recovered just because its clients stay away.
+            if let Some(oldest) = seconds.back_mut().filter(|_| !self.has_served()) {
+                oldest.requests += expired;
+                oldest.errors += expired;
+                oldest.unanswered += expired;
+            }
             seconds.push_front(Counts::default());
         }
     }
@@ -181,5 +190,23 @@ impl Drop for Watch<'_> {
         if !self.has_ended && self.timer.waited() >= Some(MIN_ABANDONED) {
             self.sample.record(Some(Fault::Unanswered));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_without_a_response_counts_until_the_task_serves() {
+        let sample = Sample::default();
+        sample.record(Some(Fault::Unanswered));
+        sample.record(Some(Fault::Status));
+        (0..2 * SAMPLE_SECONDS).for_each(|_| sample.tick());
+        assert_eq!((sample.ended().errors, sample.ended().unanswered), (1, 1));
+
+        sample.record(None);
+        sample.tick();
+        assert_eq!((sample.ended().requests, sample.ended().errors), (1, 0));
     }
 }

@@ -299,7 +299,6 @@ impl ProxyReports {
         if open_for >= limit
             && sum.served() == 0
             && sum.unanswered >= MIN_UNANSWERED
-            && sum.pending > 0
             && !data::has_local_data(&service.spec.task)
         {
             return Some(Trial::Failed(format!(

@@ -487,6 +487,7 @@ fn a_routed_version_fails_if_it_leaves_all_requests_waiting() {
     assert_eq!(trial(2, [1, 0, 30]), Trial::Passed);
     assert_eq!(trial(61, [1, 9, 3]), Trial::Unproven);
     assert_eq!(trial(61, [10, 9, 3]), Trial::Passed);
+    assert!(matches!(trial(61, [0, 9, 0]), Trial::Failed(_)));
     assert!(matches!(trial(61, [0, 9, 3]), Trial::Failed(_)));
 }
 
