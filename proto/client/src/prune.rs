@@ -265,14 +265,13 @@ impl Candidate {
             );
         }
 
-        // A daemon gives this code to a volume that is in use or being moved, but also to an I/O error.
+        // A daemon gives this code to a volume that is in use or being moved, but also to an I/O error. After such an error
+        // the volume may be unknown, although its files remain.
         let request = v1::GetVolumeRequest {
             name: self.name.clone(),
         };
-        match client.call(rpc::GET_VOLUME, &request).await {
-            Ok(volume) => !volume.users.is_empty() || !volume.status.is_empty(),
-            Err(error) => error.code == Code::NotFound,
-        }
+        let volume = client.call(rpc::GET_VOLUME, &request).await;
+        volume.is_ok_and(|volume| !volume.users.is_empty() || !volume.status.is_empty())
     }
 }
 
@@ -352,7 +351,7 @@ mod tests {
             (vec![ok(&())], "ab", None),
             (vec![failed(Code::NotFound)], "b", None),
             (vec![refused(), ok(&used)], "b", None),
-            (vec![refused(), failed(Code::NotFound)], "b", None),
+            (vec![refused(), failed(Code::NotFound)], "b", Some(1)),
             (vec![refused(), ok(&volume("a"))], "b", Some(1)),
             (vec![failed(Code::Internal)], "b", Some(1)),
             (vec![failed(Code::Unavailable)], "", Some(2)),
