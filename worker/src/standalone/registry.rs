@@ -93,8 +93,11 @@ impl Registry {
 
     pub(super) fn reserve_name(&self, name: &str, id: TaskId) -> Result<(), Error> {
         skep_proto::validate::container_name(name)?;
+        let task = self
+            .task_named(name)
+            .filter(|task| task.to_standalone() != id.to_standalone());
         let mut names = self.names.lock();
-        if let Some(holder) = names.get(name) {
+        if let Some(holder) = names.get(name).copied().or(task) {
             // Clients recognise Docker's words.
             let holder = container_id::for_docker(&holder.to_string());
             return Err(Error::Conflict(format!(
@@ -103,6 +106,15 @@ impl Registry {
         }
         names.insert(name.to_owned(), id);
         Ok(())
+    }
+
+    /// Returns the task whose container was created with this name, and still has it.
+    fn task_named(&self, name: &str) -> Option<TaskId> {
+        let run = self.find_task(name, None).ok()?;
+        if run.labels().get(NAME)? != name {
+            return None;
+        }
+        run.id().parse().ok()
     }
 
     pub(super) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {

@@ -72,6 +72,10 @@ fn a_task_container_that_is_started_again_runs_until_its_task_is_removed() {
         "skep swarm init; skep service create -q --name web --restart-condition none --update-monitor 1ms skep/hello",
     );
     let id = swarm.run("docker ps -q");
+    swarm.refuses(
+        "docker create --name $(docker ps --format '{{.Names}}') skep/hello",
+        "is already in use",
+    );
 
     swarm.run(&format!("docker kill {id}; docker start {id}"));
     // The node looks for the leftovers of removed tasks every second.
