@@ -3,6 +3,9 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::TimeZone;
 use serde_json::Value;
 use skep_client::{Dialect, PruneOptions};
 use skep_proto::{unit, wire};
@@ -86,24 +89,35 @@ impl Filters {
         self.time_ms("until")
     }
 
-    /// Reads a time or an age as milliseconds since 1970.
+    /// Reads a time or an age as milliseconds since 1970. Of several, the earliest counts, so a prune removes the least.
     pub fn time_ms(&self, key: &str) -> Result<Option<u64>> {
-        let Some(text) = self.values(key).first() else {
-            return Ok(None);
-        };
-        let date = || u64::try_from(text.parse::<jiff::Timestamp>().ok()?.as_millisecond()).ok();
-        let age = || Some(now_ms().saturating_sub(wire::millis(unit::duration(text).ok()?)));
-        let millis = unix_nanos(text)
-            .map(|it| it / 1_000_000)
-            .or_else(date)
-            .or_else(age);
-        let invalid = || {
-            Error::invalid(format!(
-                "invalid filter '{key}={text}'; use a time or an age such as 24h"
-            ))
-        };
-        millis.map(Some).ok_or_else(invalid)
+        let mut times = Vec::new();
+        for text in self.values(key) {
+            times.push(parse_time_ms(text).ok_or_else(|| {
+                Error::invalid(format!(
+                    "invalid filter '{key}={text}'; use a time or an age such as 24h"
+                ))
+            })?);
+        }
+        Ok(times.into_iter().min())
     }
+}
+
+fn parse_time_ms(text: &str) -> Option<u64> {
+    if let Some(nanos) = unix_nanos(text) {
+        return Some(nanos / 1_000_000);
+    }
+    if let Ok(age) = unit::duration(text) {
+        return Some(now_ms().saturating_sub(wire::millis(age)));
+    }
+
+    // As in Docker, a time without a zone is in the daemon's.
+    let local = || {
+        let civil: DateTime = text.parse().ok()?;
+        TimeZone::system().to_timestamp(civil).ok()
+    };
+    let time = text.parse::<Timestamp>().ok().or_else(local)?;
+    u64::try_from(time.as_millisecond()).ok()
 }
 
 #[cfg(test)]
@@ -129,6 +143,21 @@ mod tests {
                 "{pattern}"
             );
         }
+    }
+
+    #[test]
+    fn the_earliest_until_counts() {
+        let until = |values: &[&str]| {
+            let text = serde_json::json!({ "until": values }).to_string();
+            Filters::parse(&text, &["until"]).unwrap().until_ms().ok()
+        };
+        assert_eq!(until(&["0s", "77"]), Some(Some(77_000)));
+        assert_eq!(until(&["1970-01-01T00:01:17Z", "0s"]), Some(Some(77_000)));
+        assert_eq!(until(&["1h", "soon"]), None);
+
+        let midnight = until(&["2020-01-01"]).flatten().unwrap();
+        let later = until(&["2020-01-01T00:00:10"]);
+        assert_eq!(later, Some(Some(midnight + 10_000)));
     }
 
     #[test]
