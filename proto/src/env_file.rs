@@ -46,7 +46,8 @@ enum Fault {
 
 /// Reads a file in Docker's syntax. The caller checks the names.
 pub fn literal(text: &str) -> impl Iterator<Item = Statement<'_, &str>> {
-    let lines = (1..).zip(without_bom(text).lines());
+    // Files that were concatenated have a byte order mark each.
+    let lines = (1..).zip(text.lines().map(without_bom));
     lines
         .filter(|(_, text)| !ends_statement(text))
         .map(|(line, text)| {

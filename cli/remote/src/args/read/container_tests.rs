@@ -106,7 +106,8 @@ fn security_options_and_capabilities_are_validated() {
 
 #[test]
 fn an_environment_file_has_lines_and_comments() {
-    let entries = env_file("\u{feff}A=1\n# no\n\n  B=\"two words\" \nC\nD=\n").unwrap();
+    let entries =
+        env_file("\u{feff}A=1\n\u{feff}# no\n\n  B=\"two words\" \n\u{feff}C\nD=\n").unwrap();
     assert_eq!(entries, ["A=1", "B=\"two words\" ", "C", "D="]);
     assert!(
         env_file("A=1\nmy name=x\n")

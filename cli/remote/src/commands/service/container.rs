@@ -6,6 +6,7 @@ use skep_proto::spec::{ContainerSpec, DnsConfig, Privileges};
 
 use super::args::ContainerArgs;
 use crate::args::read::container::{Security, env_file};
+use crate::output;
 use skep_fs::input;
 
 /// Reads the `NAME=VALUE` lines of the files that `flag` names.
@@ -19,8 +20,22 @@ pub(crate) fn read_entries(
         let text = input::text_file(path, INPUT_FILE);
         let text = text.with_context(|| format!("{flag}: cannot read {shown}"))?;
         entries.extend(env_file(&text).map_err(|reason| anyhow::anyhow!("{shown}: {reason}"))?);
+        for line in lines_with_open_quote(&text) {
+            output::notice(&format!(
+                "Warning: {shown}: line {line} opens a quote, but its value ends with the line; {flag} takes each line literally"
+            ));
+        }
     }
     Ok(entries)
+}
+
+/// Returns where the author of a file may expect a value to continue on the next line.
+fn lines_with_open_quote(text: &str) -> impl Iterator<Item = usize> {
+    skep_proto::env_file::literal(text).filter_map(|statement| {
+        let mut chars = statement.value?.chars();
+        let quote = chars.next().filter(|first| matches!(first, '"' | '\''))?;
+        (!chars.as_str().contains(quote)).then_some(statement.line)
+    })
 }
 
 /// Applies the flags to `spec`, which already has the `--env` variables.

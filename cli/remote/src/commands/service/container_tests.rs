@@ -125,3 +125,9 @@ fn host_flag_takes_a_daemon_address_or_a_hosts_entry() {
     let cli = Cli::try_parse_from(line).unwrap();
     assert_eq!(cli.host.as_deref(), Some("unix:///x"));
 }
+
+#[test]
+fn only_a_quote_that_opens_a_value_needs_an_end() {
+    let text = "A=\"one\ntwo\"\nB='closed'\nC=it's\nD='open\nE=\nF";
+    assert_eq!(Vec::from_iter(super::lines_with_open_quote(text)), [1, 5]);
+}
