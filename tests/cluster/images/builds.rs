@@ -87,6 +87,7 @@ fn a_folder_is_built_deployed_and_rolled_out() {
     assert!(!sleeps());
     others_use_the_image(&cluster, skep);
     ambiguous_builds_are_refused(&cluster);
+    a_stack_gets_its_build_after_the_name_has_moved(&cluster);
     let kept = cluster.skep_ok("node-1", "builder prune -f --keep-storage 1GB");
     assert!(kept.contains(" 0B"), "{kept}");
     let pruned = cluster.skep_ok("node-1", "builder prune -f");
@@ -120,6 +121,28 @@ fn ambiguous_builds_are_refused(cluster: &Cluster) {
             "{failed:?}"
         );
     }
+}
+
+/// The second build takes the name of the first, as the build of another stack could.
+fn a_stack_gets_its_build_after_the_name_has_moved(cluster: &Cluster) {
+    let folder = Folder::new(
+        "services:
+  a: {scale: 0, image: localhost/x, build: {labels: [a=1]}}
+  b: {scale: 0, build: {tags: [localhost/x]}}",
+    );
+    std::fs::write(folder.file().with_file_name("Dockerfile"), "FROM kept").unwrap();
+    let deployed = folder.stack(cluster, &["deploy", "--build"]);
+    assert_eq!(deployed.code, 0, "{deployed:?}");
+
+    let images = cluster.list("node-1", &["image", "ls"]);
+    let digest = |name: &str| {
+        let image = images.iter().find(|image| image["name"] == name).unwrap();
+        image["digest"].as_str().unwrap()
+    };
+    let built = digest("localhost/shop/built:a");
+    assert_ne!(digest("localhost/x:latest"), built);
+    let spec = cluster.skep_ok("node-1", "service inspect shop_a");
+    assert!(spec.contains(built), "{spec}");
 }
 
 /// Only node 1 has the image `kept`.

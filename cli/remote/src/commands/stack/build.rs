@@ -7,6 +7,7 @@ use skep_client::{Code, rpc};
 use skep_deploy::client::feature_level;
 use skep_deploy::stack::{BuildContext, DesiredStack, StackBuild};
 use skep_image::ImagePlatform;
+use skep_image::registry::Reference;
 use skep_proto::image::Digest;
 use skep_proto::level::ClusterFeature;
 use skep_proto::spec::PLATFORM_LABEL;
@@ -34,8 +35,10 @@ pub async fn all(
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
+        let mut tags = [vec![build.image.clone()], build.tags].concat();
+        tags.extend(private_name(&wanted.stack, &build.service, &build.image));
         let args = BuildArgs {
-            tags: [vec![build.image.clone()], build.tags].concat(),
+            tags,
             file,
             context: build.context,
             target: build.target,
@@ -86,6 +89,16 @@ pub async fn all(
         }
     }
     Ok(())
+}
+
+/// Returns a second name for an image, unless its first one is the stack's own. The cluster knows only named images, and
+/// the build of another stack may take the first name before this stack is deployed.
+fn private_name(stack: &str, service: &str, image: &str) -> Option<String> {
+    let is_default = image.eq_ignore_ascii_case(&format!("{stack}_{service}"));
+    let name = format!("localhost/{stack}/built:{service}");
+    // Not every name of a stack may be a part of an image's name.
+    let is_valid = Reference::parse(&name).is_ok();
+    (is_valid && !is_default).then_some(name)
 }
 
 /// Returns an image for each additional context. A directory becomes one, whose name the next deploy takes over.
