@@ -100,7 +100,8 @@ fn the_tour_with_a_registry_works_as_it_is_typed() {
 fn the_first_tour_works_as_it_is_typed() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let mut output = String::new();
-    for line in lines("skep lab up").iter().flat_map(|it| it.split("; ")) {
+    // With two spaces, because an earlier example of the page gives this command flags.
+    for line in lines("skep lab up  ").iter().flat_map(|it| it.split("; ")) {
         match line.splitn(6, ' ').collect::<Vec<_>>()[2..] {
             ["up" | "down"] => {}
             ["kill", node] => cluster.lab.kill(node).unwrap(),
