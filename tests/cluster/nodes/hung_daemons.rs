@@ -188,11 +188,7 @@ fn the_tasks_of_a_silent_daemon_resolve_names_and_are_replaced_once_one_exits() 
         "nsenter -t {pid} -n {} nslookup -type=a web. 127.0.0.11",
         busybox.display()
     );
-    let standbys = || {
-        let count = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c '^skep-standby$' || true";
-        cluster.shell("node-2", count).trim().to_owned()
-    };
-    cluster.until("the standby process runs", || standbys() == "1");
+    cluster.until("the standby process runs", || has_standby(&cluster));
     let expected = cluster.shell("node-2", &look_up);
     assert!(expected.contains("Name:"), "{expected}");
 
@@ -215,7 +211,12 @@ fn the_tasks_of_a_silent_daemon_resolve_names_and_are_replaced_once_one_exits() 
         Vec::from_iter(wanted.map(|task| &task["node"])),
         ["node-1"; 2]
     );
-    cluster.until("the standby process has exited", || standbys() == "0");
+    cluster.until("the standby process has exited", || !has_standby(&cluster));
+}
+
+fn has_standby(cluster: &Cluster) -> bool {
+    let names = cluster.shell("node-2", "cat /proc/[0-9]*/comm 2>/dev/null || true");
+    names.lines().any(|name| name == "skep-standby")
 }
 
 #[test]
@@ -250,6 +251,8 @@ fn a_task_on_a_node_that_gets_no_views_replies_to_new_tasks() {
     };
     new_task_is_served();
 
+    // It starts a moment after the node's first task.
+    cluster.until("the standby process runs", || has_standby(&cluster));
     cluster.signal("node-2", "STOP");
     cluster.until("the node is down", || cluster.ready() == 1);
     new_task_is_served();
