@@ -78,6 +78,8 @@ pub async fn worker() -> anyhow::Result<Vec<Line>> {
     let cluster = crate::cluster::up(1, 3)?;
     let mut user = user(&cluster, "node-1").await?;
     until_whole(&mut user, 4).await?;
+    // Placement avoids a node that keeps going down, so all tasks would end up on the manager.
+    cluster.skep_ok("node-1", "node update --availability pause node-1");
     let overlay = network(&mut user, "loss").await?;
     user.create_service(creation("loss", REPLICAS, Some(overlay)))
         .await?;
