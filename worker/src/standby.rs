@@ -63,7 +63,10 @@ async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) 
 
     while let Some(lines) = feed.next_lines() {
         input.write_all(&lines).await?;
-        skep_proto::tick::wait(HEARTBEAT).await;
+        tokio::select! {
+            () = skep_proto::tick::wait(HEARTBEAT) => {}
+            () = feed.until_outdated() => {}
+        }
     }
     Ok(())
 }

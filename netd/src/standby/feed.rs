@@ -1,7 +1,9 @@
 //! The daemon's side: the lines for the standby process.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_proto::ids::{NetworkId, NodeId};
 use tokio::sync::watch;
 
 use super::learning::Tunnels;
@@ -18,6 +20,8 @@ pub struct Feed {
     contact: Contact,
     /// What the process was last told.
     is_cut_off: bool,
+    nodes: BTreeSet<NodeId>,
+    networks: BTreeSet<NetworkId>,
 }
 
 impl<K: Kernel> Netd<K> {
@@ -35,6 +39,8 @@ impl<K: Kernel> Netd<K> {
             view: self.view.subscribe(),
             contact: self.contact.clone(),
             is_cut_off: false,
+            nodes: BTreeSet::new(),
+            networks: BTreeSet::new(),
         };
         feed.directory.mark_changed();
         feed.view.mark_changed();
@@ -43,6 +49,20 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Feed {
+    /// Waits until the view has a node or a network that the process does not know, or netd is closed. That cannot wait for
+    /// the next heartbeat: the managers already count on the process to learn the addresses there.
+    pub async fn until_outdated(&self) {
+        let has_news = |current: &Option<CurrentView>| {
+            current.as_ref().is_some_and(|current| {
+                let mut nodes = current.assigned.nodes.iter();
+                let mut networks = current.assigned.networks.iter();
+                nodes.any(|node| !self.nodes.contains(&node.id))
+                    || networks.any(|network| !self.networks.contains(&network.id))
+            })
+        };
+        drop(self.view.clone().wait_for(has_news).await);
+    }
+
     /// Returns a heartbeat, after whatever has changed since the last call. Returns `None` once netd is closed.
     pub fn next_lines(&mut self) -> Option<Vec<u8>> {
         let mut messages = Vec::new();
@@ -58,6 +78,10 @@ impl Feed {
                 current.me,
             )));
             messages.push(Message::Tunnels(Tunnels::of(&current.assigned, current.me)));
+
+            let view = &current.assigned;
+            self.nodes = view.nodes.iter().map(|node| node.id).collect();
+            self.networks = view.networks.iter().map(|network| network.id).collect();
         }
         if self.is_cut_off != self.contact.is_lost() {
             self.is_cut_off = !self.is_cut_off;
