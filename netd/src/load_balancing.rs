@@ -154,6 +154,9 @@ impl<K: Kernel> Netd<K> {
             if let Some(resolver) = attached.resolver.as_ref().filter(|_| is_new) {
                 self.reuse_dns_sockets(task, resolver.sockets());
             }
+            if attached.resolver.is_some() && !task.is_standalone() {
+                self.has_served_task.send_replace(true);
+            }
         }
         self.program_task(task, attached, view).await
     }

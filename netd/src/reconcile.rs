@@ -131,6 +131,8 @@ pub struct Netd<K> {
     /// When the last exit notice of each task arrived.
     pub(crate) exit_notices: parking_lot::Mutex<BTreeMap<TaskId, Instant>>,
     pub(crate) contact: Contact,
+    /// Whether any task has had its resolver from this daemon.
+    pub(crate) has_served_task: watch::Sender<bool>,
     /// See [`Self::lossy_peers`].
     pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
 }
@@ -296,6 +298,7 @@ impl<K: Kernel> Netd<K> {
             asked_peers: parking_lot::Mutex::default(),
             peer_asked: tokio::sync::Notify::new(),
             contact: Contact::default(),
+            has_served_task: watch::Sender::new(false),
             lossy: watch::Sender::default(),
         })
     }

@@ -31,9 +31,8 @@ pub fn keep_standby(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
-            skep_proto::tick::wait(HEARTBEAT).await;
-            let netd = network.netd_if_open().await;
-            let Some(feed) = netd.and_then(|netd| netd.standby_feed()) else {
+            let first_task = network.until_open().await.standby_feed_at_first_task();
+            let Some(feed) = first_task.await else {
                 continue;
             };
 

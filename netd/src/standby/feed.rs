@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use skep_proto::ids::{NetworkId, NodeId};
 use tokio::sync::watch;
 
@@ -25,15 +26,23 @@ pub struct Feed {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Returns the input for a new standby process, or `None` if this daemon serves no task yet.
+    /// Returns the input for a new standby process, or `None` if this daemon has served no task yet.
     pub fn standby_feed(&self) -> Option<Feed> {
-        // The caller asks again, and need not wait for a view that is being programmed.
-        let inner = self.inner.try_lock().ok()?;
-        let mut tasks = inner.tasks.iter();
-        if !tasks.any(|(task, attached)| !task.is_standalone() && attached.resolver.is_some()) {
-            return None;
-        }
+        let has_served_task = *self.has_served_task.borrow();
+        has_served_task.then(|| self.new_feed())
+    }
 
+    /// Like [`Self::standby_feed`], but waits for the first task. Returns `None` if netd is closed before that; the future
+    /// does not keep it open.
+    pub fn standby_feed_at_first_task(&self) -> BoxFuture<'static, Option<Feed>> {
+        let (feed, mut has_served_task) = (self.new_feed(), self.has_served_task.subscribe());
+        Box::pin(async move {
+            has_served_task.wait_for(|has| *has).await.ok()?;
+            Some(feed)
+        })
+    }
+
+    fn new_feed(&self) -> Feed {
         let mut feed = Feed {
             directory: self.directory.subscribe(),
             view: self.view.subscribe(),
@@ -44,7 +53,7 @@ impl<K: Kernel> Netd<K> {
         };
         feed.directory.mark_changed();
         feed.view.mark_changed();
-        Some(feed)
+        feed
     }
 }
 

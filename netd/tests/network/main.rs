@@ -18,4 +18,5 @@ mod refused;
 mod repair;
 mod samples;
 mod spoofing;
+mod standby;
 mod world;

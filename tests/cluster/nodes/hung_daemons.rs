@@ -251,8 +251,6 @@ fn a_task_on_a_node_that_gets_no_views_replies_to_new_tasks() {
     };
     new_task_is_served();
 
-    // It starts a moment after the node's first task.
-    cluster.until("the standby process runs", || has_standby(&cluster));
     cluster.signal("node-2", "STOP");
     cluster.until("the node is down", || cluster.ready() == 1);
     new_task_is_served();

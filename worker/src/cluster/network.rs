@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use skep_netd::{KernelError, LinuxKernel, NetError, Netd};
-use tokio::sync::{Mutex, watch};
+use tokio::sync::{Mutex, Notify, watch};
 
 use crate::cluster::dial::Dial;
 use crate::cluster::overlay_client::OverlayClient;
@@ -14,6 +14,7 @@ use crate::cluster::overlay_client::OverlayClient;
 #[derive(Clone, Default)]
 pub struct NodeNetwork {
     netd: Arc<Mutex<Weak<Netd<LinuxKernel>>>>,
+    opened: Arc<Notify>,
     managers: Arc<parking_lot::Mutex<Weak<OverlayClient>>>,
 }
 
@@ -39,11 +40,19 @@ impl NodeNetwork {
         let config = skep_netd::Config::new(exec_root.join("net"));
         let netd = Arc::new(Netd::open(kernel, config).await?);
         *known = Arc::downgrade(&netd);
+        self.opened.notify_waiters();
         Ok(netd)
     }
 
-    pub(crate) async fn netd_if_open(&self) -> Option<Arc<Netd<LinuxKernel>>> {
-        self.netd.lock().await.upgrade()
+    /// Waits until something else has opened netd.
+    pub(crate) async fn until_open(&self) -> Arc<Netd<LinuxKernel>> {
+        loop {
+            let opened = self.opened.notified();
+            if let Some(netd) = self.netd.lock().await.upgrade() {
+                return netd;
+            }
+            opened.await;
+        }
     }
 
     pub(crate) fn claim(

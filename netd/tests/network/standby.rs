@@ -1,0 +1,58 @@
+//! The standby process starts with the first task, and does not wait for a heartbeat to learn what it needs for new tasks.
+
+use futures_util::FutureExt;
+use skep_netd::standby::Feed;
+
+use crate::world::*;
+
+fn is_outdated(feed: &Feed) -> bool {
+    feed.until_outdated().now_or_never().is_some()
+}
+
+#[test]
+fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_or_network() {
+    run(|place| async {
+        let mut world = World::of(2, place).await;
+        let second_node = world.view.nodes.pop().unwrap();
+        let second_daemon = world.nodes.pop().unwrap();
+        world.add_network(NET, 1, false);
+        world.add_endpoint(NET, 2, WEB, 0);
+        world.apply().await;
+
+        let mut first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        assert!((&mut first_task).now_or_never().is_none());
+        assert!(world.nodes[0].netd.standby_feed().is_none());
+        world.attach(2, &[]).await;
+        assert!(world.nodes[0].netd.standby_feed().is_some());
+        let mut feed = first_task.now_or_never().unwrap().unwrap();
+        feed.next_lines().unwrap();
+
+        world.add_endpoint(NET, 3, WEB, 0);
+        world.apply().await;
+        assert!(!is_outdated(&feed));
+
+        world.view.nodes.push(second_node);
+        world.apply().await;
+        assert!(is_outdated(&feed));
+        let lines = String::from_utf8(feed.next_lines().unwrap()).unwrap();
+        assert!(
+            lines.contains(&second_daemon.address.to_string()),
+            "{lines}"
+        );
+        assert!(!is_outdated(&feed));
+
+        world.add_network(INGRESS, 0, true);
+        world.apply().await;
+        assert!(is_outdated(&feed));
+    });
+}
+
+#[test]
+fn waiting_for_the_first_task_ends_when_netd_is_closed() {
+    run(|place| async {
+        let mut world = World::of(1, place).await;
+        let first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        world.nodes.clear();
+        assert!(first_task.await.is_none());
+    });
+}
