@@ -17,7 +17,7 @@ mod images;
 mod listeners;
 mod local;
 mod metadata;
-mod origin;
+pub(crate) mod origin;
 mod reading;
 mod repository;
 mod restic;

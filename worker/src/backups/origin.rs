@@ -11,7 +11,7 @@ use std::path::Path;
 use rustix::fs::XattrFlags;
 
 /// Its value is the time of the first backup, in milliseconds since 1970.
-const ATTRIBUTE: &str = "trusted.skep.origin";
+pub(crate) const ATTRIBUTE: &str = "trusted.skep.origin";
 
 /// Marks a source that has no mark yet.
 pub(super) fn mark(path: &Path, time_ms: u64) {

@@ -10,6 +10,7 @@ use skep_fs::archive::{Entry, Format, Writer};
 use skep_fs::walk::{Node, Visit};
 
 use super::is_copied;
+use crate::backups::origin;
 use crate::volumes::error::IoContext;
 use crate::volumes::record::VolumeDir;
 use crate::volumes::{VolumeError, Volumes};
@@ -82,16 +83,21 @@ pub(crate) fn write_archive(directory: &Path, out: &mut dyn Write) -> io::Result
     archive.finish()
 }
 
+/// No restore from an archive sets the mark of a backup's source.
+fn is_archived(xattr: &[u8]) -> bool {
+    is_copied(xattr) && xattr != origin::ATTRIBUTE.as_bytes()
+}
+
 /// Adds a node as `tar -C VOLUME .` names it. Returns whether it is a file that changed while it was read.
 fn append(archive: &mut Writer<'_>, node: &Node, visit: Visit<'_>) -> io::Result<bool> {
     let Some(mut entry) = Entry::of(node, visit, Path::new("."))? else {
         return Ok(false);
     };
     if visit == Visit::Special {
-        entry.attributes.xattrs = node.xattrs(is_copied)?;
+        entry.attributes.xattrs = node.xattrs(is_archived)?;
     } else if matches!(visit, Visit::Enter | Visit::File) {
         let file = node.open()?;
-        entry.attributes = entry.attributes.with_xattrs(&file, is_copied)?;
+        entry.attributes = entry.attributes.with_xattrs(&file, is_archived)?;
         if visit == Visit::File {
             archive.append_file(&entry, &file, &node.about)?;
             let version = |it: &Metadata| (it.len(), it.ctime(), it.ctime_nsec());

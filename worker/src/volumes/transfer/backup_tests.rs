@@ -177,6 +177,14 @@ fn archives_of_gnu_tar_are_restored() {
 }
 
 #[test]
+fn the_mark_of_a_backup_is_not_reported_as_lost() {
+    let rig = Rig::new("echo 1 > a");
+    let mark = crate::backups::origin::ATTRIBUTE;
+    rustix::fs::setxattr(rig.content("rows"), mark, b"1", XattrFlags::empty()).unwrap();
+    assert_eq!(rig.volumes.restore("copy", &mut &*rig.backup()).unwrap(), 0);
+}
+
+#[test]
 fn an_incomplete_archive_restores_nothing() {
     let rig = Rig::new("echo 1 > a; echo 2 > b; touch -d @5 . a b");
     rig.create("made");
