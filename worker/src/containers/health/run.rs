@@ -50,8 +50,13 @@ pub(crate) fn outcome(ran: Result<RunOutcome, ExecError>, timeout: Duration) -> 
         ),
         Err(error) => (format!("it cannot be run: {error}"), Vec::new()),
     };
-    let output = String::from_utf8_lossy(&output);
-    Outcome::Failed(match output.trim() {
+    let text = String::from_utf8_lossy(&output);
+    let mut text = text.trim();
+    // Tables and progress show the first line, which is arbitrary once the start is cut off. A traceback ends with its cause.
+    if output.len() >= MAX_OUTPUT {
+        text = text.lines().next_back().unwrap_or_default().trim_start();
+    }
+    Outcome::Failed(match text {
         "" => what,
         output => format!("{what}: {output}"),
     })

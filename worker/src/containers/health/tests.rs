@@ -106,3 +106,20 @@ fn a_healthy_task_is_not_starting_again_after_a_restart() {
     assert!(health.is_well());
     assert_eq!(health.next(), at(110));
 }
+
+#[test]
+fn a_failure_names_the_last_line_of_output_whose_start_is_cut_off() {
+    let failure = |output: &str| {
+        let ended = skep_runtime::runtime::RunOutcome {
+            code: Some(1),
+            output: output.into(),
+        };
+        run::outcome(Ok(ended), Duration::ZERO)
+    };
+    let expected = |text: &str| Outcome::Failed(format!("exit code 1: {text}"));
+    assert_eq!(failure("503\n<html>\n"), expected("503\n<html>"));
+
+    let traceback = "  in connect\n".repeat(100) + "connection refused\n";
+    let tail = &traceback[traceback.len() - run::MAX_OUTPUT..];
+    assert_eq!(failure(tail), expected("connection refused"));
+}
