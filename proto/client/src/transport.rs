@@ -58,7 +58,7 @@ impl Interceptor for CallAuth {
                     instead.map(|command| format!("; for a service, use: skep {command}"));
                 Err(Status::failed_precondition(format!(
                     "this command needs a node's own daemon (its status, containers, images or volumes) and is not \
-                     available remotely; run it on the node, or with: skep --context default{}",
+                     available remotely; run it on the node, or through an SSH context to that node{}",
                     instead.unwrap_or_default()
                 )))
             }
