@@ -17,7 +17,7 @@ mod images;
 mod listeners;
 mod local;
 mod metadata;
-pub(crate) mod origin;
+mod origin;
 mod reading;
 mod repository;
 mod restic;

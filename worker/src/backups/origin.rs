@@ -10,8 +10,7 @@ use std::path::Path;
 
 use rustix::fs::XattrFlags;
 
-/// Its value is the time of the first backup, in milliseconds since 1970.
-pub(crate) const ATTRIBUTE: &str = "trusted.skep.origin";
+use crate::volumes::transfer::ORIGIN_ATTRIBUTE;
 
 /// Marks a source that has no mark yet.
 pub(super) fn mark(path: &Path, time_ms: u64) {
@@ -21,7 +20,12 @@ pub(super) fn mark(path: &Path, time_ms: u64) {
     }
     let write = || -> io::Result<()> {
         let (file, value) = (File::open(path)?, time_ms.to_string());
-        rustix::fs::fsetxattr(&file, ATTRIBUTE, value.as_bytes(), XattrFlags::empty())?;
+        rustix::fs::fsetxattr(
+            &file,
+            ORIGIN_ATTRIBUTE,
+            value.as_bytes(),
+            XattrFlags::empty(),
+        )?;
         file.sync_all()
     };
     // NFS has no such attributes, but its data is not lost with a node either.
@@ -33,7 +37,7 @@ pub(super) fn mark(path: &Path, time_ms: u64) {
 /// Returns the time in the mark of a source or of its copy.
 pub(super) fn read(path: &Path) -> Option<u64> {
     let mut value = [0_u8; 20];
-    let length = rustix::fs::getxattr(path, ATTRIBUTE, &mut value[..]).ok()?;
+    let length = rustix::fs::getxattr(path, ORIGIN_ATTRIBUTE, &mut value[..]).ok()?;
     str::from_utf8(value.get(..length)?).ok()?.parse().ok()
 }
 

@@ -55,6 +55,9 @@ pub(crate) fn interrupted() -> io::Error {
     )
 }
 
+/// Marks the source of a backup. Its value is the time of the first backup, in milliseconds since 1970.
+pub(crate) const ORIGIN_ATTRIBUTE: &str = "trusted.skep.origin";
+
 /// Returns whether an extended attribute is part of a volume. The node's security policy sets the SELinux label.
 pub(crate) fn is_copied(xattr: &[u8]) -> bool {
     xattr != b"security.selinux"

@@ -9,8 +9,7 @@ use std::path::Path;
 use skep_fs::archive::{Entry, Format, Writer};
 use skep_fs::walk::{Node, Visit};
 
-use super::is_copied;
-use crate::backups::origin;
+use super::{ORIGIN_ATTRIBUTE, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::record::VolumeDir;
 use crate::volumes::{VolumeError, Volumes};
@@ -85,7 +84,7 @@ pub(crate) fn write_archive(directory: &Path, out: &mut dyn Write) -> io::Result
 
 /// No restore from an archive sets the mark of a backup's source.
 fn is_archived(xattr: &[u8]) -> bool {
-    is_copied(xattr) && xattr != origin::ATTRIBUTE.as_bytes()
+    is_copied(xattr) && xattr != ORIGIN_ATTRIBUTE.as_bytes()
 }
 
 /// Adds a node as `tar -C VOLUME .` names it. Returns whether it is a file that changed while it was read.

@@ -179,7 +179,7 @@ fn archives_of_gnu_tar_are_restored() {
 #[test]
 fn the_mark_of_a_backup_is_not_reported_as_lost() {
     let rig = Rig::new("echo 1 > a");
-    let mark = crate::backups::origin::ATTRIBUTE;
+    let mark = super::ORIGIN_ATTRIBUTE;
     rustix::fs::setxattr(rig.content("rows"), mark, b"1", XattrFlags::empty()).unwrap();
     assert_eq!(rig.volumes.restore("copy", &mut &*rig.backup()).unwrap(), 0);
 }
