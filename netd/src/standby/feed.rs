@@ -28,8 +28,8 @@ pub struct Feed {
 impl<K: Kernel> Netd<K> {
     /// Returns the input for a new standby process, or `None` if this daemon has served no task yet.
     pub fn standby_feed(&self) -> Option<Feed> {
-        let has_served_task = *self.has_served_task.borrow();
-        has_served_task.then(|| self.new_feed())
+        let is_ready = *self.has_served_task.borrow() && self.view.borrow().is_some();
+        is_ready.then(|| self.new_feed())
     }
 
     /// Like [`Self::standby_feed`], but waits for the first task. Returns `None` if netd is closed before that; the future
@@ -38,6 +38,8 @@ impl<K: Kernel> Netd<K> {
         let (feed, mut has_served_task) = (self.new_feed(), self.has_served_task.subscribe());
         Box::pin(async move {
             has_served_task.wait_for(|has| *has).await.ok()?;
+            // A restarted daemon serves its tasks before it publishes a view. Until then the previous process knows more.
+            feed.view.clone().wait_for(Option::is_some).await.ok()?;
             Some(feed)
         })
     }

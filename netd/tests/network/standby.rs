@@ -56,3 +56,22 @@ fn waiting_for_the_first_task_ends_when_netd_is_closed() {
         assert!(first_task.await.is_none());
     });
 }
+
+#[test]
+fn the_first_lines_of_a_restarted_daemon_name_its_peers() {
+    run(|place| async {
+        let mut world = World::of(2, place).await;
+        world.add_network(NET, 1, false);
+        world.add_endpoint(NET, 2, WEB, 0);
+        world.apply().await;
+        world.attach(2, &[]).await;
+        world.restart(0).await;
+
+        let first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        let first_lines = async { first_task.await.unwrap().next_lines().unwrap() };
+        let (lines, ()) = tokio::join!(first_lines, world.take_up(0));
+        let lines = String::from_utf8(lines).unwrap();
+        let peer = world.nodes[1].address.to_string();
+        assert!(lines.contains(&peer), "{lines}");
+    });
+}
