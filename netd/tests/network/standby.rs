@@ -67,6 +67,9 @@ fn the_first_lines_of_a_restarted_daemon_name_its_peers() {
         world.attach(2, &[]).await;
         world.restart(0).await;
 
+        // A standalone container may ask for the empty view before the cluster's has arrived.
+        assert!(world.nodes[0].netd.serve_without_view().await.is_empty());
+
         let first_task = world.nodes[0].netd.standby_feed_at_first_task();
         let first_lines = async { first_task.await.unwrap().next_lines().unwrap() };
         let (lines, ()) = tokio::join!(first_lines, world.take_up(0));
