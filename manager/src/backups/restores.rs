@@ -201,6 +201,8 @@ impl<'a> Step<'a> {
         let node = state
             .node(restore.node)
             .ok_or("its node has been removed")?;
+        switch::check_mounts(restore, live, node)?;
+
         let service = drill::service(
             state,
             (self.id, restore),

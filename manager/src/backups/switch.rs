@@ -18,7 +18,7 @@ use super::{binds, mapping, sources, too_old, unavailable};
 use crate::plan::volumes::Subject;
 use crate::plan::{filter, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
-use crate::state::volumes::Volume;
+use crate::state::volumes::{Volume, is_wanted};
 use crate::state::{Change, Operation, State, VolumeOperation, VolumeUser, slot_volumes};
 
 pub(super) const NO_LOAD_COMMAND: &str = "the backup is a dump; give the service a command that loads it, with --backup-load, and one that reads the result, with --backup-dump";
@@ -205,7 +205,7 @@ pub(crate) fn warnings(state: &State, restore: &Restore) -> Vec<String> {
         );
     }
 
-    let mut warnings = BTreeSet::new();
+    let mut warnings = BTreeSet::from_iter(sharing_warnings(state, restore));
     for user in binds::users(state, restore, restore.node) {
         warnings.insert(format!(
             "{} reads a restored bind mount, so its tasks on that node are replaced",
@@ -300,6 +300,25 @@ pub(super) fn check_updated(
     ))
 }
 
+/// Fails if the service has changed since the restore was planned, so that its tasks would not see the restored data.
+pub(super) fn check_mounts(
+    restore: &Restore,
+    service: &Service,
+    node: &Node,
+) -> Result<(), String> {
+    let slots = restore.slots().into_iter();
+    let written = slots.flat_map(|slot| mapping::written(service, slot, node).into_values());
+    let written = BTreeSet::from_iter(written);
+    let mut sources = restore.sources.keys();
+    match sources.find(|source| !written.contains(*source)) {
+        Some(source) => Err(format!(
+            "{} has changed, and no longer writes to {source}",
+            service.spec.name
+        )),
+        None => Ok(()),
+    }
+}
+
 pub(super) fn check_takes_tasks(node: &Node) -> Result<(), String> {
     if filter::takes_tasks(node) {
         return Ok(());
@@ -325,6 +344,7 @@ pub(super) fn switch(
         .node(restore.node)
         .ok_or("its node has been removed")?;
     check_takes_tasks(node)?;
+    check_mounts(restore, service, node)?;
     binds::check(state, restore, service)?;
 
     let mut operations = Vec::new();
@@ -365,7 +385,7 @@ pub(super) fn switch(
     ))
 }
 
-/// Returns the restored slots that mount a volume, and all that share their present copy.
+/// Returns the restored slots that mount a volume, and all that share their present copy or the one that is replaced.
 fn users(
     state: &State,
     restore: &Restore,
@@ -384,37 +404,77 @@ fn users(
 
     let empty = Volume::default();
     let volume = state.volume(name).unwrap_or(&empty);
-    let mut present = BTreeSet::from_iter(
-        users
-            .iter()
-            .filter_map(|user| Some(volume.users.get(user)?.node)),
-    );
+    let node_of = |user: &VolumeUser| Some(volume.binding_of(state, user)?.node);
+    // A slot that is failing over has two.
+    let bound = users.iter().filter_map(|user| volume.users.get(user));
+    let mut present = BTreeSet::from_iter(bound.map(|binding| binding.node));
+    present.extend(users.iter().filter_map(node_of));
     // The data of a global task is that of its node.
     present.extend(restore.replicas.is_empty().then_some(node.id));
-    users.extend(
-        present
-            .iter()
-            .flat_map(|node| volume.users_on(*node))
-            .map(|(user, _)| user.clone()),
-    );
-
-    // A service at 0 replicas is only stopped, and keeps the data of all its slots.
-    let is_stopped = |user: &VolumeUser| {
-        let service = state.service_named(&user.service);
-        service.is_some_and(|service| service.spec.mode.replicas() == Some(0))
+    let users_on = |id: NodeId| {
+        let mounted = volume.mounts_on(id).map(|(user, _)| user);
+        let all = volume.users.keys().chain(mounted);
+        all.filter(move |user| node_of(user) == Some(id)).cloned()
     };
-    let bound = volume
-        .users_on(node.id)
-        .map(|(user, _)| user)
-        .filter(|user| user.runs(state) || is_stopped(user));
-    let mut others = bound.chain(volume.mounts_on(node.id).map(|(user, _)| user));
-    match others.find(|other| !users.contains(other) && !present.contains(&node.id)) {
-        Some(other) => Err(format!(
+    users.extend(present.iter().copied().flat_map(users_on));
+
+    let bound = volume.users_on(node.id);
+    let bound = bound.filter(|(user, binding)| {
+        // A slot without data would take the copy that a job has prepared, so that is no separate one.
+        keeps_data(state, user) || is_job(state, user) && binding.writable && !present.is_empty()
+    });
+    let mounted = volume.mounts_on(node.id).map(|(user, _)| user);
+    let mut others = bound.map(|(user, _)| user).chain(mounted);
+    if let Some(other) = others.find(|other| !users.contains(other) && !present.contains(&node.id))
+    {
+        return Err(format!(
             "{other} has its own copy of volume {name} on {}; choose another node",
             state.host(node.id)
-        )),
-        None => Ok(users),
+        ));
     }
+
+    // Whoever else has left data in the replaced copy finds the backup there from now on.
+    users.extend(users_on(node.id));
+    Ok(users)
+}
+
+/// A service at 0 replicas is only stopped, and keeps the data of all its slots.
+fn keeps_data(state: &State, user: &VolumeUser) -> bool {
+    let service = state.service_named(&user.service);
+    user.runs(state) || service.is_some_and(|service| service.spec.mode.replicas() == Some(0))
+}
+
+fn is_job(state: &State, user: &VolumeUser) -> bool {
+    let service = state.service_named(&user.service);
+    service.is_some_and(|service| service.spec.mode.is_job())
+}
+
+/// Returns a warning for each service or slot that gets a restored volume without being named in the restore.
+fn sharing_warnings(state: &State, restore: &Restore) -> Vec<String> {
+    let found = state.service_named(&restore.service);
+    let Some((service, node)) = found.zip(state.node(restore.node)) else {
+        return Vec::new();
+    };
+
+    let mut warnings = Vec::new();
+    for name in restore.volumes() {
+        let users = users(state, restore, service, name, node).unwrap_or_default();
+        let volume = state.volume(name).into_iter();
+        let mounts = volume.flat_map(|volume| volume.mounts_on(node.id));
+        let mounted = mounts.filter(|(_, task)| is_wanted(state, *task));
+        for user in users.iter().chain(mounted.map(|(user, _)| user)) {
+            let subject = if *user.service != restore.service {
+                let other = state.service_named(&user.service);
+                other.map(|other| other.spec.name.clone())
+            } else {
+                (!restore.slots().contains(&user.slot)).then(|| user.to_string())
+            };
+            warnings.extend(subject.map(|subject| {
+                format!("{subject} uses volume {name} too, and gets the restored data")
+            }));
+        }
+    }
+    warnings
 }
 
 fn check_user(

@@ -2,6 +2,7 @@
 
 mod absences;
 pub(crate) mod proofs;
+mod sharing;
 mod switches;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -136,6 +136,11 @@ fn published_at(draft: &Draft<'_>, task: &Task) -> Option<u64> {
 /// An unschedulable replacement is not waited for, as it may need this task's resources, port, volume or address.
 /// Neither is an update's task that is ready and held until the rest of its slot has stopped.
 fn is_needed(state: &State, lost: &Task) -> bool {
+    // The rename waits for this task, and the replacement may wait for the rename.
+    if state.awaits_set_aside(lost) {
+        return false;
+    }
+
     let mut on_its_way = false;
     for task in state.tasks_in(lost.service, lost.slot) {
         if task.desired > TaskState::Running || task.status.state.ended() {

@@ -56,7 +56,20 @@ pub(crate) enum Policy {
 impl<'a> Subject<'a> {
     /// Returns `None` if no record applies to the slot.
     fn new(state: &'a State, service: &'a Service, template: u64, slot: Slot) -> Option<Self> {
-        if !(state.records_volumes() && matches!(slot, Slot::Replica(_))) {
+        match slot {
+            Slot::Replica(_) => Self::of_any_slot(state, service, template, slot),
+            Slot::Node(_) => None,
+        }
+    }
+
+    /// Also for a global task, which never follows its data.
+    fn of_any_slot(
+        state: &'a State,
+        service: &'a Service,
+        template: u64,
+        slot: Slot,
+    ) -> Option<Self> {
+        if !state.records_volumes() {
             return None;
         }
         let spec = service.templates.get(&template)?;

@@ -224,6 +224,28 @@ impl Volume {
         own.map(|((_, task), mount)| (*task, mount))
     }
 
+    /// Returns where a user's data is, or is about to be.
+    pub(crate) fn binding_of(&self, state: &State, user: &VolumeUser) -> Option<Binding> {
+        let known = self.users.get(user).copied();
+        // A task that is placed may start at any time. On a down node it counts only if there is no other data.
+        let mounts = self.mounts_of(user).map(|(_, mount)| mount);
+        let placed = mounts.filter(|mount| mount.binds && !mount.started);
+        let placed = placed.map(|mount| mount.binding);
+        let placed = placed.filter(|binding| known.is_none() || !state.is_down(binding.node));
+        placed.chain(known).max_by_key(|binding| binding.generation)
+    }
+
+    /// Whether no start of a task is going to note a user's binding beside the data: its slot has no task, or one that
+    /// started before the copy was chosen.
+    pub(crate) fn lacks_note(&self, state: &State, user: &VolumeUser, binding: &Binding) -> bool {
+        let is_earlier = |mount: &Mount| {
+            mount.binding.node == binding.node && mount.binding.generation < binding.generation
+        };
+        !user.runs(state)
+            || state.supports(ClusterFeature::Conditions)
+                && self.mounts_of(user).any(|(_, mount)| is_earlier(mount))
+    }
+
     /// Whether a node's copy is current for no user, and no task that should run mounts it.
     pub(crate) fn is_idle(&self, state: &State, node: NodeId) -> bool {
         self.users_on(node).next().is_none()
@@ -430,12 +452,15 @@ impl State {
         {
             return Some("waiting for its node to report its copy of the volume");
         }
-        let mut copies = names
-            .iter()
-            .filter_map(|name| self.volume(name)?.copies.get(&node));
-        copies
-            .any(|copy| copy.set_aside.is_some())
+        self.awaits_set_aside(task)
             .then_some("waiting for its node to set an outdated copy of its volume aside")
+    }
+
+    /// Whether a copy that a placed task mounts is to be renamed.
+    pub(crate) fn awaits_set_aside(&self, task: &Task) -> bool {
+        let names = self.volumes_of(task.id).iter();
+        let mut copies = names.filter_map(|name| self.volume(name)?.copies.get(&task.node?));
+        copies.any(|copy| copy.set_aside.is_some())
     }
 
     /// Whether the copies that a placed task mounts are still those of its slot, and no move or restore is about to change

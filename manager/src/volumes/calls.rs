@@ -169,16 +169,22 @@ fn current_for(state: &State, node: NodeId, name: &str) -> Vec<v2::CurrentCopy> 
     let volume = state
         .volume(name)
         .filter(|_| state.volume_restore().is_none());
-    let volume = volume.filter(|volume| volume.usable(node).is_some_and(|copy| !copy.shared));
-    let users = volume.into_iter().flat_map(|volume| volume.users_on(node));
+    let volume = volume.filter(|volume| {
+        let copy = volume.usable(node);
+        copy.is_some_and(|copy| !copy.shared && copy.set_aside.is_none())
+    });
+    let users = volume.into_iter().flat_map(|volume| {
+        let users = volume.users_on(node);
+        users.filter(|(user, binding)| volume.lacks_note(state, user, binding))
+    });
     let slots = users.filter_map(|(user, binding)| match user.slot {
-        Slot::Replica(slot) if !user.runs(state) => Some(message!(v2::CurrentCopy {
+        Slot::Replica(slot) => Some(message!(v2::CurrentCopy {
             name: name.to_owned(),
             service: user.service.to_string(),
             slot,
             index: binding.generation,
         })),
-        _ => None,
+        Slot::Node(_) => None,
     });
     slots.collect()
 }

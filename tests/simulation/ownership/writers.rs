@@ -100,6 +100,22 @@ fn a_second_writer_waits_and_a_reader_does_not() {
 }
 
 #[test]
+fn a_global_service_with_one_writer_runs_on_the_disk_of_each_node() {
+    let mut bench = database(2, 1, plain);
+    bench.inspects(1, |report| report.shared = true);
+    bench.scale(0);
+    bench.converge_all();
+
+    bench.other(1, |spec| {
+        spec.mode = skep_proto::spec::Mode::Global;
+        with_volume(spec, "rows");
+        option("volume-writers", "one")(spec);
+    });
+
+    assert_eq!(bench.other_places(), [1, 2]);
+}
+
+#[test]
 fn the_node_of_a_running_task_learns_when_one_writer_is_set_or_removed() {
     let mut bench = database(2, 1, plain);
     let (task, node) = (bench.only().id, bench.only().node.unwrap());

@@ -153,3 +153,23 @@ fn a_restore_into_another_service_matches_targets_and_spares_the_original() {
         assert!(said.contains(expected), "{said}");
     }
 }
+
+#[test]
+fn a_drill_or_a_restore_fails_if_its_service_gets_another_volume_during_the_download() {
+    for is_drill in [true, false] {
+        let mut world = new_world();
+        start(&mut world, 1, is_drill);
+
+        world.update("app", |spec| {
+            spec.task.container.mounts = vec![mount("source=new-rows,target=/rows").unwrap()];
+        });
+        world.run(30);
+        fetched(&mut world);
+
+        assert_eq!(
+            finish(&mut world),
+            "app has changed, and no longer writes to app-rows"
+        );
+        assert!(record(&world).drills.passed.is_none());
+    }
+}

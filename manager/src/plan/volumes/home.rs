@@ -88,14 +88,7 @@ impl<'a> Subject<'a> {
         };
         self.volumes.iter().filter_map(move |volume| {
             let record = self.state.volume(&volume.name)?;
-            let known = record.users.get(&user).copied();
-            // A task that is placed may start at any time. On a down node it counts only if there is no other data.
-            let placed = record
-                .mounts_of(&user)
-                .filter(|(_, it)| it.binds && !it.started);
-            let placed = placed.map(|(_, it)| it.binding);
-            let placed = placed.filter(|it| known.is_none() || !self.state.is_down(it.node));
-            let binding = placed.chain(known).max_by_key(|it| it.generation)?;
+            let binding = record.binding_of(self.state, &user)?;
             let shared = record.copies.get(&binding.node).is_some_and(|it| it.shared);
             (!shared).then_some((&volume.name, record, binding))
         })

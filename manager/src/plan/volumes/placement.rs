@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use skep_proto::ids::NodeId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::home::{Home, Located};
@@ -120,6 +120,10 @@ pub(crate) fn waits_for(state: &State, task: &Task) -> bool {
 
 /// The scheduler filter for a task that may go to any node.
 pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
+    if matches!(task.slot, Slot::Node(_)) {
+        return super::writers::second_global_writer(state, task, node.id);
+    }
+
     let subject = Subject::of_task(state, task)?;
     if let Some(unfit) = subject.second_writer(node.id) {
         return Some(unfit);

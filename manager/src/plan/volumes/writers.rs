@@ -8,6 +8,7 @@ use skep_proto::level::ClusterFeature;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, MountSource, STACK_LABEL, ServiceSpec, UpdateOrder};
+use skep_proto::task::{Slot, Task};
 
 use super::Subject;
 use super::placement::is_live;
@@ -146,6 +147,18 @@ pub(in crate::plan) fn end_second_writer(volume: &str, writer: &str) -> String {
     )
 }
 
+/// The scheduler filter for a global task. Its node would hold it back too, but an update would then wait without a verdict.
+pub(super) fn second_global_writer(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
+    let service = state.service(task.service)?;
+    let subject = Subject::of_any_slot(state, service, task.template, task.slot)?;
+    // Only the node knows whether two subpaths overlap.
+    let mut written = subject.spec.container.written_volumes();
+    if written.any(|(_, volume)| volume.subpath.is_some()) {
+        return None;
+    }
+    subject.second_writer(node)
+}
+
 impl Subject<'_> {
     /// The scheduler filter for `--volume-writers one`, of this service or of the one that writes already.
     pub(super) fn second_writer(&self, node: NodeId) -> Option<Unfit> {
@@ -156,7 +169,9 @@ impl Subject<'_> {
             .filter(|volume| volume.writable)
             .find_map(|volume| {
                 let record = state.volume(&volume.name)?;
-                let is_shared = record.copies.values().any(|copy| copy.shared);
+                // A global service may have a disk on each node, which the records do not tell from a share.
+                let is_shared = matches!(self.user.slot, Slot::Replica(_))
+                    && record.copies.values().any(|copy| copy.shared);
                 let on_copy = |mount: &Mount| is_shared || mount.binding.node == node;
                 let (other, _) = writers(state, record, on_copy).find(|(user, mount)| {
                     let service = mount.binding.service;

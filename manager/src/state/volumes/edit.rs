@@ -53,11 +53,7 @@ impl VolumeEdit<'_> {
             copy.outdated &= !new.writable;
         }
         let Some(left) = left else { return };
-        let more = [
-            ("user", user.to_string()),
-            ("from", self.state.host(left.node)),
-        ];
-        self.event(new.node, "current", &more);
+        self.note_departure(user, left.node, new.node);
         if left.writable && new.exclusive {
             // Jobs and removed services have no task that could take them along.
             let follows = |user: &VolumeUser| {
@@ -76,6 +72,12 @@ impl VolumeEdit<'_> {
         self.drop_if_unneeded(left.node);
     }
 
+    /// Adds the event for a user that has gone from one copy to another.
+    pub(super) fn note_departure(&mut self, user: &VolumeUser, from: NodeId, to: NodeId) {
+        let more = [("user", user.to_string()), ("from", self.state.host(from))];
+        self.event(to, "current", &more);
+    }
+
     /// Marks a copy as outdated, unless it is current for a writer.
     pub(super) fn outdate(&mut self, node: NodeId) {
         if !self.volume.has_writer(node)
@@ -88,15 +90,15 @@ impl VolumeEdit<'_> {
         }
     }
 
-    /// Has a node asked about a copy that has become current for a slot without a task. It then notes that beside the data,
-    /// where it outlasts the node's ID.
+    /// Has a node asked about a copy that has become current for a slot that starts no task on it. It then notes that
+    /// beside the data, where it outlasts the node's ID.
     pub(super) fn note_current(&mut self, node: NodeId) {
         let state = self.state;
         if state.supports(ClusterFeature::RejoinedCopies)
             && self
                 .volume
                 .users_on(node)
-                .any(|(user, _)| !user.runs(state))
+                .any(|(user, binding)| self.volume.lacks_note(state, user, binding))
             && let Some(copy) = self.volume.copies.get_mut(&node)
         {
             copy.checked = None;

@@ -182,7 +182,11 @@ impl VolumeEdit<'_> {
         for (user, index) in &report.uses {
             match self.volume.users.get(user) {
                 Some(binding) if binding.generation > *index => {
-                    newer_nodes.insert(binding.node);
+                    // A removed service is forgotten with its node. An orphan that never ran may have bound it again.
+                    let is_forgotten = state.supports(ClusterFeature::Conditions)
+                        && Some(binding.node) == report.former_node
+                        && state.service_named(&user.service).is_none();
+                    newer_nodes.extend((!is_forgotten).then_some(binding.node));
                 }
                 Some(binding) if state.was_removed(binding.node) => {
                     lost_nodes.insert(binding.node);

@@ -248,12 +248,11 @@ impl VolumeEdit<'_> {
         let Some(mut mount) = self.volume.mounts.remove(&key) else {
             return;
         };
-        // Nobody knows whether an orphaned task ran. That matters only if its user has no other data.
-        let may_have_run =
-            task.status.state == TaskState::Orphaned && !self.volume.users.contains_key(user);
-        if !mount.started && (has_started(task) || may_have_run) {
+        if !mount.started && has_started(task) {
             mount.started = true;
             self.start(user, mount);
+        } else if !mount.started && task.status.state == TaskState::Orphaned {
+            mount.started = self.orphan(user, mount);
         }
         if let Some(copy) = self
             .volume
@@ -270,6 +269,39 @@ impl VolumeEdit<'_> {
         }
     }
 
+    /// Records a task of which nobody knows whether it ran. Returns whether it counts as started, which it does if its
+    /// user has no other data.
+    fn orphan(&mut self, user: &VolumeUser, mut mount: Mount) -> bool {
+        let node = mount.binding.node;
+        let known = self.volume.users.get(user).map(|binding| binding.node);
+
+        let is_lost = known.map_or(self.state.node(node).is_none(), |known| known != node);
+        if is_lost && self.tells_of_writes(mount) {
+            self.event(node, "lost", &[("user", user.to_string())]);
+        }
+        if known.is_some() {
+            return false;
+        }
+
+        // Only the first task there may have run. If the machine joins again, its copy need not have seen the others.
+        if self.state.supports(ClusterFeature::Conditions) {
+            let own = self.volume.mounts_of(user).map(|(_, other)| other.binding);
+            for other in own.filter(|other| other.node == node) {
+                mount.binding.generation = mount.binding.generation.min(other.generation);
+            }
+        }
+        self.start(user, mount);
+        true
+    }
+
+    /// Whether there is to be an event if the user of a task has gone on without what that task may have written.
+    fn tells_of_writes(&self, mount: Mount) -> bool {
+        mount.binds
+            && mount.binding.writable
+            && !self.volume.copies.values().any(|copy| copy.shared)
+            && self.state.supports(ClusterFeature::Conditions)
+    }
+
     fn start(&mut self, user: &VolumeUser, mount: Mount) {
         let new = mount.binding;
         if let Some(copy) = self.volume.copies.get_mut(&new.node) {
@@ -281,9 +313,13 @@ impl VolumeEdit<'_> {
         match self.volume.users.get(user).copied() {
             // The report is late: the task was replaced while its node was away.
             Some(known) if known.generation > new.generation => {
-                if known.node != new.node && new.writable {
-                    self.outdate(new.node);
+                if known.node == new.node || !new.writable {
+                    return;
                 }
+                if known.previous != Some(new.node) && self.tells_of_writes(mount) {
+                    self.note_departure(user, new.node, known.node);
+                }
+                self.outdate(new.node);
             }
             Some(known) => {
                 let lacks_data = known.lacks_data || self.leaves_data(known, new);
