@@ -146,10 +146,10 @@ fn given_up_until_it_runs(state: &State, service: &Service, old: &Update, new: &
         let ran = |task: &&Arc<Task>| {
             let stays_ended = task.status.state.ended() && task.desired <= TaskState::Running;
             let ran = state.times(task.id).running.is_some() || stays_ended;
-            // A slot whose old task still runs has lost nothing. The report of a crash may overtake the plan which saw that.
-            let has_crashed =
-                task.desired == TaskState::Running && task.status.state == TaskState::Failed;
-            task.template == service.template && ran || runs(task) || has_crashed
+            // A slot whose old task still runs has lost nothing. The report of its exit may overtake the plan which saw that.
+            let has_exited = task.desired == TaskState::Running
+                && matches!(task.status.state, TaskState::Complete | TaskState::Failed);
+            task.template == service.template && ran || runs(task) || has_exited
         };
         let running = state.tasks_in(service.id, *slot).any(|task| ran(&task));
         if wanted && !running && !new.failed.contains(slot) && !is_spent(state, service, *slot) {

@@ -15,7 +15,7 @@ use skep_proto::task::{Slot, TaskState};
 use super::calls::{Response, failure};
 use super::leader::{Kind, Leader};
 use super::volumes::Disks;
-use super::{MACHINES, World};
+use super::{MACHINES, TICK, World};
 use crate::check::{Check, InvariantViolation};
 pub(super) use temporary::give;
 
@@ -81,21 +81,9 @@ pub fn simulate_with_backups(
     bug: Option<BackupBug>,
 ) -> Result<BackupSummary, Vec<InvariantViolation>> {
     let mut world = World::with_backups(seed, bug);
-    world.simulate()?;
+    world.run_with_faults()?;
+    world.settle_after_backups()?;
 
-    for _ in 0..LAST_STEPS {
-        if backups::unfinished(&world.newest).is_none() {
-            break;
-        }
-        world.tick();
-        world.verdict()?;
-    }
-    let unfinished = backups::unfinished(&world.newest);
-    world.note(
-        33,
-        unfinished.map_or(Ok(()), |work| Err(format!("this does not end: {work}"))),
-    );
-    world.note(33, temporary::none_is_left(&world.newest));
     let is_found = world
         .backups
         .as_ref()
@@ -252,6 +240,29 @@ impl World {
         });
         world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
         world
+    }
+
+    /// Like [`Self::settle`]. Drills run one after another and keep starting and stopping tasks, so a world that still
+    /// has one rests only after it.
+    pub(super) fn settle_after_backups(&mut self) -> Result<(), Vec<InvariantViolation>> {
+        self.heal();
+        self.await_rest()?;
+
+        if backups::unfinished(&self.newest).is_some() {
+            let deadline = self.now + LAST_STEPS * TICK;
+            while let Some(work) = backups::unfinished(&self.newest) {
+                if self.now >= deadline {
+                    self.note(33, Err(format!("this does not end: {work}")));
+                }
+                self.tick();
+                self.verdict()?;
+            }
+            self.await_rest()?;
+        }
+
+        self.check_rest()?;
+        self.note(33, temporary::none_is_left(&self.newest));
+        self.verdict()
     }
 
     /// Perhaps starts or cancels a backup or a restore, or starts a check.

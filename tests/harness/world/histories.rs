@@ -1,13 +1,20 @@
 //! Histories that seeds have found, as scripts without random faults. A change to the planner does not shift them.
 
+mod identities;
+mod long_waits;
+mod unreported;
+mod updates;
+
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::mount::mount;
 use skep_proto::node::{Availability, NodeState};
-use skep_proto::spec::Mode;
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::option::ON_VOLUME_LOSS;
+use skep_proto::spec::{Mode, ServiceSpec};
+use skep_proto::task::{Slot, Task, TaskState};
 
+use super::links::{Direction, Host, Partition};
 use super::user::{Command, PendingCommand};
 use super::{MACHINES, SETTLE, World};
 use crate::builders;
@@ -46,6 +53,63 @@ impl World {
         running?.node
     }
 
+    fn create(&mut self, spec: ServiceSpec) {
+        let service = builders::service(self.rng.id(), spec);
+        self.submit(Command::Create(Arc::new(service)));
+    }
+
+    /// Creates a service with one replica, and returns its node once it runs.
+    fn start(&mut self, spec: ServiceSpec) -> NodeId {
+        self.create(spec);
+        self.run_until(|world| world.node_of_slot(1).is_some());
+        self.node_of_slot(1).unwrap()
+    }
+
+    /// Creates a service with one replica. Its machine starts the task, and is cut off before it can say so.
+    fn start_unreported(&mut self, spec: ServiceSpec) -> NodeId {
+        let name = spec.name.clone();
+        let assigned = |world: &Self| -> Option<Arc<Task>> {
+            let service = world.newest.service_named(&name)?;
+            let task = world.newest.tasks_of(service.id).next()?;
+            world.machines[&task.node?].assigned(task.id)?;
+            Some(task.clone())
+        };
+        self.create(spec);
+        self.run_until(|world| assigned(world).is_some());
+
+        let task = assigned(self).unwrap();
+        let node = task.node.unwrap();
+        self.cut_off(node);
+        self.run_until(|world| world.machines[&node].running().contains(&task.id));
+        assert!(self.newest.task(task.id).unwrap().status.state < TaskState::Starting);
+        node
+    }
+
+    /// Lasts until the world is healed.
+    fn cut_off(&mut self, node: NodeId) {
+        self.links.cut(Partition {
+            part: [Host::Machine(node)].into(),
+            way: Direction::Both,
+            until: u64::MAX,
+        });
+    }
+
+    fn await_down(&mut self, node: NodeId) {
+        self.run_until(|world| world.newest.node(node).unwrap().status.state == NodeState::Down);
+    }
+
+    fn without_faults(mut self) -> Self {
+        self.faults = false;
+        self.run_until(|world| {
+            let nodes = world.newest.nodes();
+            nodes
+                .filter(|node| node.status.state == NodeState::Up)
+                .count()
+                == usize::from(MACHINES)
+        });
+        self
+    }
+
     fn set_all_nodes(&mut self, availability: Availability) {
         for number in 1..=MACHINES {
             self.submit(Command::Availability(
@@ -54,6 +118,15 @@ impl World {
             ));
         }
     }
+}
+
+/// A service with one replica that waits for the volume `labelled`.
+fn database(name: &str) -> ServiceSpec {
+    let mut spec = builders::service_spec(name, 1, builders::task_spec());
+    spec.task.container.mounts = vec![mount("source=labelled,target=/data").unwrap()];
+    spec.labels
+        .insert(ON_VOLUME_LOSS.label.into(), "wait".into());
+    spec
 }
 
 /// A service with the volume `rows` and the default policy, created with one replica and scaled to two.

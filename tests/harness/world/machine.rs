@@ -52,6 +52,8 @@ pub struct Machine {
     pub shuts_down: bool,
     /// Its containers take seconds to exit after their stop signal.
     pub has_slow_exits: bool,
+    /// Its containers run until they are killed.
+    pub ignores_stop_signals: bool,
     /// When its daemon started: the origin of its monotonic clock.
     began: u64,
     assignment: Option<Assignment>,
@@ -129,6 +131,7 @@ impl Machine {
             runs_bad_versions: false,
             shuts_down: false,
             has_slow_exits: false,
+            ignores_stop_signals: false,
             began: 0,
             assignment: None,
             contents: BTreeSet::new(),
@@ -321,6 +324,7 @@ impl Machine {
             faults,
             shuts_down: self.shuts_down,
             has_slow_exits: self.has_slow_exits,
+            ignores_stop_signals: self.ignores_stop_signals,
             program: None,
             rng,
         };
@@ -384,6 +388,7 @@ struct ActionContext<'a> {
     faults: bool,
     shuts_down: bool,
     has_slow_exits: bool,
+    ignores_stop_signals: bool,
     /// The program of the current task, if it can fail.
     program: Option<Program>,
     rng: &'a mut Rng,
@@ -486,7 +491,7 @@ fn carry_out(
                 held.exits_at = Some(context.now + context.rng.below(LONGEST_EXIT));
                 return false;
             }
-            if context.rng.in_thousand(300) {
+            if context.ignores_stop_signals || context.rng.in_thousand(300) {
                 return false;
             }
             ended(Cause::Exited(143))

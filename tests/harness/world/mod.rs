@@ -237,29 +237,41 @@ impl World {
     }
 
     fn simulate(&mut self) -> Result<Summary, Vec<InvariantViolation>> {
-        let world = self;
+        self.run_with_faults()?;
+        self.settle()
+    }
+
+    fn run_with_faults(&mut self) -> Result<(), Vec<InvariantViolation>> {
         for _ in 0..FAULTS {
-            world.suffer();
-            world.tick();
-            world.verdict()?;
+            self.suffer();
+            self.tick();
+            self.verdict()?;
         }
-        world.settle()
+        Ok(())
     }
 
     /// Ends the faults, and checks that the world comes to rest.
     fn settle(&mut self) -> Result<Summary, Vec<InvariantViolation>> {
-        let world = self;
-        world.heal();
+        self.heal();
+        self.await_rest()?;
+        self.check_rest()?;
+        Ok(self.summary)
+    }
+
+    fn await_rest(&mut self) -> Result<(), Vec<InvariantViolation>> {
         for tick in 0..SETTLE {
-            world.tick();
-            world.verdict()?;
-            if tick % 20 == 19 && world.ends().is_empty() {
+            self.tick();
+            self.verdict()?;
+            if tick % 20 == 19 && self.ends().is_empty() {
                 break;
             }
         }
-        world.broken = world.ends();
-        world.verdict()?;
-        Ok(world.summary)
+        Ok(())
+    }
+
+    fn check_rest(&mut self) -> Result<(), Vec<InvariantViolation>> {
+        self.broken = self.ends();
+        self.verdict()
     }
 
     fn new(seed: u64, bug: Option<Bug>) -> Self {

@@ -57,6 +57,8 @@ pub(super) struct Disks {
     pub(super) copies: BTreeMap<(NodeId, String), BTreeSet<TaskId>>,
     /// What the machines have noted beside each copy.
     pub(super) uses: BTreeMap<(NodeId, String), Uses>,
+    /// The tasks whose container has been created with its volume.
+    mounted: BTreeSet<TaskId>,
     /// The writes of each slot that its next task must see.
     pub(super) expected: BTreeMap<(String, VolumeUser), BTreeSet<TaskId>>,
     /// The tasks that have started, with their volume and slot.
@@ -137,6 +139,13 @@ impl Disks {
     pub(super) fn names(&self, node: NodeId) -> Vec<String> {
         let here = self.copies.keys().filter(|it| it.0 == node);
         here.map(|it| it.1.clone()).collect()
+    }
+
+    /// Removes the temporary volumes whose names start with `stem`. No task expects their writes any more.
+    pub(super) fn discard(&mut self, node: NodeId, stem: &str) {
+        self.copies
+            .retain(|(at, name), _| *at != node || !name.starts_with(stem));
+        self.expected.retain(|(name, _), _| !name.starts_with(stem));
     }
 
     /// Notes the faults and commands that allow a loss, and the tasks that have taken another slot. Returns whether the
@@ -222,6 +231,25 @@ impl Disks {
         found
     }
 
+    /// Notes the use of a copy, as a node does when it creates a container. That container may never run.
+    fn mount(&mut self, machine: &Machine, task: &AssignedTask) {
+        let Some((name, _)) = volume_of(task).filter(|_| self.mounted.insert(task.id)) else {
+            return;
+        };
+        if let Slot::Replica(slot) = task.slot {
+            self.uses
+                .entry((machine.node, name))
+                .or_default()
+                .note_start(
+                    machine.node,
+                    &task.service_name,
+                    slot,
+                    task.id,
+                    machine.assignment_index(),
+                );
+        }
+    }
+
     /// 20: a task sees all earlier writes to its slot's volume.
     fn start(&mut self, state: &State, machine: &Machine, task: &AssignedTask) -> Check {
         let node = machine.node;
@@ -231,16 +259,6 @@ impl Disks {
         };
         let user = VolumeUser::new(&task.service_name, task.slot);
         self.started.insert(task.id, (name.clone(), user.clone()));
-        if let Slot::Replica(slot) = task.slot {
-            let uses = self.uses.entry((node, name.clone())).or_default();
-            uses.note_start(
-                node,
-                &task.service_name,
-                slot,
-                task.id,
-                machine.assignment_index(),
-            );
-        }
         let copy = self.copies.entry((node, name.clone())).or_default();
         copy.extend(writes.then_some(task.id));
         // A machine that was cut off may start a task that has been replaced. Jobs follow the data of services.
@@ -376,11 +394,17 @@ impl Disks {
 }
 
 impl World {
-    /// Lets the tasks that have started in this tick open their volumes.
+    /// Lets the tasks that have been created or started in this tick open their volumes.
     pub(super) fn use_disks(&mut self) {
         let Some(disks) = &mut self.disks else { return };
         let mut checks = Vec::new();
         for machine in self.machines.values() {
+            for task in machine.mounted() {
+                if let Some(task) = machine.assigned(task) {
+                    disks.mount(machine, task);
+                }
+            }
+
             let running = machine
                 .running()
                 .into_iter()

@@ -144,9 +144,7 @@ impl Oracle {
             return failure(ErrorKind::NotYet, "the volume is in use");
         }
         self.fetched.remove(&id);
-        disks
-            .copies
-            .retain(|(node, name), _| *node != restore.node || !name.starts_with(&stem(id)));
+        disks.discard(restore.node, &stem(id));
         Some(Ok(Output::Backup(BackupOutput::Done)))
     }
 
