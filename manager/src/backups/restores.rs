@@ -201,7 +201,7 @@ impl<'a> Step<'a> {
         let node = state
             .node(restore.node)
             .ok_or("its node has been removed")?;
-        switch::check_mounts(restore, live, node)?;
+        switch::check_mounts(restore, live, node).map_err(|refusal| refusal.0)?;
 
         let service = drill::service(
             state,

@@ -305,16 +305,16 @@ pub(super) fn check_mounts(
     restore: &Restore,
     service: &Service,
     node: &Node,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let slots = restore.slots().into_iter();
     let written = slots.flat_map(|slot| mapping::written(service, slot, node).into_values());
     let written = BTreeSet::from_iter(written);
     let mut sources = restore.sources.keys();
     match sources.find(|source| !written.contains(*source)) {
-        Some(source) => Err(format!(
+        Some(source) => Err(Refusal(format!(
             "{} has changed, and no longer writes to {source}",
             service.spec.name
-        )),
+        ))),
         None => Ok(()),
     }
 }
@@ -344,7 +344,7 @@ pub(super) fn switch(
         .node(restore.node)
         .ok_or("its node has been removed")?;
     check_takes_tasks(node)?;
-    check_mounts(restore, service, node)?;
+    check_mounts(restore, service, node).map_err(|refusal| refusal.0)?;
     binds::check(state, restore, service)?;
 
     let mut operations = Vec::new();
