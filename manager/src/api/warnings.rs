@@ -34,6 +34,7 @@ pub(super) fn of_new(state: &State, spec: &ServiceSpec) -> Vec<String> {
     let mut warnings = labels::warnings(spec, None);
     warnings.extend(of_spec(state, &service));
     warnings.extend(volumes::left_behind(state, &service));
+    warnings.extend(volumes::writer_on_each_node(state, &service));
     warnings.extend(of_backups(state, &service));
     warnings.extend(silent_peers::warning(state, &service));
     warnings.extend(crate::routes::warnings(state, &service));
@@ -107,6 +108,7 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
     warnings.extend(volumes::left_behind(state, new));
     warnings.extend(volumes::bind_mount_forgotten(state, old, new));
     if replaces || old.spec.labels != new.spec.labels {
+        warnings.extend(volumes::writer_on_each_node(state, new));
         warnings.extend(of_backups(state, new));
     }
     let is_backed_up = |service: &Service| BackupOptions::of(&service.spec).schedule().is_some();
@@ -189,9 +191,11 @@ mod tests {
     use std::sync::Arc;
 
     use skep_proto::ids::{NodeId, TaskId};
-    use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec};
+    use skep_proto::option::VOLUME_WRITERS;
+    use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec, VolumeUse};
 
     use super::*;
+    use crate::plan::routes::fixture::state_with;
     use crate::state::{Change, Entry};
 
     #[test]
@@ -240,6 +244,41 @@ mod tests {
                 warns,
                 "{constraint} {replicas}: {warnings}"
             );
+        }
+    }
+
+    #[test]
+    fn one_writer_warns_that_it_does_not_protect_the_share_of_a_global_service() {
+        let state = state_with(skep_proto::level::KNOWN, &[], &[]);
+        let warns = |warnings: Vec<String>| warnings.join("\n").contains("one writer on each node");
+        for (mode, is_share, expected) in [
+            (Mode::Global, true, true),
+            (Mode::GlobalJob, true, true),
+            (Mode::Global, false, false),
+            (Mode::Replicated { replicas: 1 }, true, false),
+        ] {
+            let mut volume = VolumeUse {
+                name: Some("rows".to_owned()),
+                ..VolumeUse::default()
+            };
+            if is_share {
+                volume.options.insert("device".into(), ":/rows".into());
+            }
+            let mut spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("image")));
+            spec.mode = mode;
+            spec.task.container.mounts.push(Mount {
+                source: MountSource::Volume(volume),
+                target: "/data".to_owned(),
+                read_only: false,
+            });
+            let old = crate::builders::service(ServiceId::new(1), spec.clone());
+            assert!(!warns(of_new(&state, &spec)), "{mode:?}");
+
+            spec.labels
+                .insert(VOLUME_WRITERS.label.to_owned(), "one".to_owned());
+            assert_eq!(warns(of_new(&state, &spec)), expected, "{mode:?}");
+            let new = crate::builders::service(ServiceId::new(1), spec);
+            assert_eq!(warns(of_change(&state, &old, &new)), expected, "{mode:?}");
         }
     }
 

@@ -29,8 +29,8 @@ pub(super) use placement::{Placement, Wait, place, unfit};
 pub(crate) use placement::{is_live, waiting, waits_for};
 pub(super) use plugins::lacks_driver;
 pub(crate) use plugins::{check_removal, uses_plugin};
-pub(crate) use writers::is_sole;
 pub(super) use writers::{end_second_writer, forbids_overlap};
+pub(crate) use writers::{is_sole, writer_on_each_node};
 
 /// A slot with a task spec, and the volumes that it mounts.
 pub(crate) struct Subject<'a> {

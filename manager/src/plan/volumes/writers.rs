@@ -85,6 +85,26 @@ pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> 
     ))
 }
 
+/// Says that `--volume-writers one` does not protect a volume that the nodes of a global service share.
+pub(crate) fn writer_on_each_node(state: &State, service: &Service) -> Option<String> {
+    let spec = &*service.spec;
+    if !spec.mode.is_global() || !is_sole(state, service) {
+        return None;
+    }
+    let is_reported_shared = |name: &str| {
+        let record = state.volume(name);
+        record.is_some_and(|record| record.copies.values().any(|copy| copy.shared))
+    };
+    let mut volumes = spec.task.container.written_volumes();
+    let (volume, _) =
+        volumes.find(|(name, volume)| !volume.is_local() || is_reported_shared(name))?;
+    Some(format!(
+        "{} is global, so --{} one allows one writer on each node. If the nodes share volume {volume}, their tasks write \
+         to it at once; use a replicated service instead",
+        spec.name, VOLUME_WRITERS.flag
+    ))
+}
+
 /// Returns the tasks that should run and write to a copy of a volume.
 fn writers<'a>(
     state: &'a State,
