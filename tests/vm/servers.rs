@@ -2,6 +2,7 @@
 
 mod rented;
 
+use std::path::Path;
 use std::thread;
 
 use skep_proto::level::KNOWN;
@@ -21,10 +22,10 @@ struct Site {
 }
 
 impl Site {
-    /// Starts servers that have only sshd and sudo, and a client that has the binary.
-    fn start() -> Self {
-        let (base, archive) = (disk::debian(), package::with_last_release());
-        Self::of(&|number| Machine::new(number, &base, &archive))
+    /// Starts servers that have only sshd and sudo, and a client that has the binary from the archive.
+    fn start(archive: &Path) -> Self {
+        let base = disk::debian();
+        Self::of(&|number| Machine::new(number, &base, archive))
     }
 
     /// Like [`Self::start`], with the machines that `machine` returns for their numbers.
@@ -109,7 +110,7 @@ impl Site {
 
 #[test]
 fn bare_servers_become_a_cluster_by_one_command() {
-    let (_turn, site) = (take_turn(), Site::start());
+    let (_turn, site) = (take_turn(), Site::start(&package::binary()));
     let output = site
         .client
         .run(&format!("skep swarm bootstrap {}", site.hosts()));
@@ -150,7 +151,7 @@ fn refuse_bad_hosts(site: &Site) {
 
 #[test]
 fn the_last_release_is_upgraded_by_one_command_under_load() {
-    let (_turn, site) = (take_turn(), Site::start());
+    let (_turn, site) = (take_turn(), Site::start(&package::with_last_release()));
     let first = &site.servers[0];
     for server in &site.servers {
         server.run(&format!(
