@@ -11,14 +11,15 @@ const MACHINES: usize = 4;
 const PACKAGES: &str = "linux-image-cloud-amd64,systemd-sysv,udev,iproute2,procps,ca-certificates,nfs-kernel-server,\
     nftables,tcpdump,wireguard-tools,iputils-ping,ufw,busybox-static,openssh-server,sudo,wget";
 
-/// The unit for a root shell on the serial port `commands`. The shell exits whenever no client is connected.
+/// The unit for a root shell on the serial port `commands`. The shell exits whenever no client is connected. If systemd
+/// restarted it, that would keep an emulated processor busy.
 const COMMANDS: &str = "[Unit]
 Description=Commands of the test
 DefaultDependencies=no
 After=local-fs.target systemd-udevd.service
 StartLimitIntervalSec=0
 [Service]
-ExecStart=/bin/sh -c 'exec /bin/sh <>/dev/virtio-ports/commands >&0 2>&0'
+ExecStart=/bin/sh -c 'while sleep 0.2; do /bin/sh <>/dev/virtio-ports/commands >&0 2>&0; done 2>/dev/null'
 Environment=HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 Restart=always
 RestartSec=200ms
@@ -49,7 +50,7 @@ pub fn mac(number: usize) -> String {
 
 /// The disk, made where it is not there yet.
 pub fn debian() -> Base {
-    let place = packages::cache().join("machine-6");
+    let place = packages::cache().join("machine-7");
     let base = |place: &Path| Base {
         disk: place.join("disk"),
         kernel: place.join("kernel"),

@@ -19,8 +19,8 @@ const DEADLINE: Duration = Duration::from_secs(600);
 const SHELL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Another one after each start.
-const BOOT: &str = "cat /proc/sys/kernel/random/boot_id";
+/// The kernel's last message on the console before a reboot.
+const RESTART: &str = "reboot: Restarting system";
 /// The default memory of a machine, in MiB.
 const MEMORY: u32 = 768;
 /// Tells the kernel that its TSC has 8 GHz, and hides the timers that would correct that. On a host with 2 GHz, its time then
@@ -226,14 +226,19 @@ impl Machine {
 
     /// Starts it anew, as an administrator would, and waits until it is back.
     pub fn reboot(&self) {
-        let before = self.run(BOOT);
         // It may go before it answers.
         self.ask("systemctl reboot", |_| ());
-        self.until(
-            "it has started again",
-            &format!("[ \"$({BOOT})\" != {} ]", before.trim()),
-        );
-        self.until_it_is_back();
+
+        // The serial port stays connected, so a command that the shell takes with it would be awaited until the deadline.
+        let begin = Instant::now();
+        let console = || fs::read(self.path("console")).expect("a console");
+        while !String::from_utf8_lossy(&console()).contains(RESTART) {
+            assert!(begin.elapsed() < DEADLINE, "node-{} stays on", self.number);
+            thread::park_timeout(POLL_INTERVAL);
+        }
+        // After a reset, the same qemu may take minutes to load the kernel.
+        self.power_cut();
+        self.power_on();
     }
 
     /// Runs a command as root; it must succeed. Gives what it printed.

@@ -157,6 +157,22 @@ fn a_node_is_told_that_its_copy_was_chosen_for_a_slot_without_a_task() {
 }
 
 #[test]
+fn a_node_is_not_told_that_a_copy_is_current_while_it_waits_to_be_set_aside() {
+    for (empty, slots) in [(false, 1), (true, 0)] {
+        let mut bench = database(3, 1, plain);
+        bench.scale(0);
+        bench.converge();
+        bench.lists(2, &["rows"]);
+        bench.inspects(2, |_| {});
+
+        bench.choose(Some(2), "", empty).unwrap();
+
+        let request = inspect_request(&bench.state, NodeId::new(2), vec!["rows".to_owned()]);
+        assert_eq!(request.current.len(), slots, "{empty}");
+    }
+}
+
+#[test]
 fn a_move_after_the_backup_is_followed_even_if_its_target_is_late() {
     let sources: [fn(&mut CopyReport); 2] = [|it| it.closed = true, missing];
     for source in sources {
