@@ -10,15 +10,19 @@
 mod growth;
 mod usage;
 
-use std::fs::File;
+use std::fs::{self, File};
+use std::path::Path;
 use std::process::{Child, Stdio};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use prost::Message;
 use skep_harness::cluster::Cluster;
 use skep_manager::state::EVENTS_KEPT;
+use skep_proto::message;
+use skep_proto::wire::v2::TaskLog;
 
 use growth::{MIN_WINDOW, Trend};
-use usage::{Sample, TOLERANCES};
+use usage::{DATA_ROOT, KEPT_LOGS, Sample, TOLERANCES};
 
 /// Sets another length than 30 minutes.
 const MINUTES: &str = "SKEP_SOAK_MINUTES";
@@ -82,6 +86,27 @@ fn fill_events(cluster: &Cluster) {
     }
 }
 
+/// Gives a node more logs of removed tasks than it keeps. The rounds alone would take hours to reach that limit.
+fn fill_kept_logs(cluster: &Cluster, node: &str) {
+    cluster.lab.stop_daemon(node).unwrap();
+    let data_root = cluster.lab.file(node, Path::new(DATA_ROOT)).unwrap();
+    let ended_ms = skep_proto::wire::millis(UNIX_EPOCH.elapsed().unwrap());
+    for number in 0..4_200 {
+        let about = message!(TaskLog {
+            task: format!("{number:025}"),
+            service_id: "0".repeat(25),
+            service: "removed".to_owned(),
+            name: "removed.1".to_owned(),
+            ended_ms,
+        });
+        let directory = data_root.join(KEPT_LOGS).join(&about.task);
+        fs::create_dir_all(&directory).unwrap();
+        fs::write(directory.join("log"), "\n").unwrap();
+        fs::write(directory.join("task"), about.encode_to_vec()).unwrap();
+    }
+    cluster.start(node);
+}
+
 /// Does the same work each time, and leaves the cluster as it found it. The clients alternate between the managers.
 fn round(cluster: &Cluster, number: usize) {
     let manager = NODES[number % 2];
@@ -125,6 +150,10 @@ fn resource_use_is_flat_after_the_warm_up() {
     let program = std::env::var(PROGRAM);
     let program = program.as_deref();
     let cluster = Cluster::up(program.unwrap_or(env!("CARGO_BIN_EXE_skep-tested")), 2, 1);
+    for node in NODES {
+        fill_kept_logs(&cluster, node);
+        cluster.until("all nodes are ready", || cluster.ready() == NODES.len());
+    }
     fill_events(&cluster);
     for line in [
         // The log in memory then reaches its full size during the warm-up.

@@ -7,8 +7,12 @@ use std::path::Path;
 use skep_harness::cluster::Cluster;
 use skep_lab::DaemonStatus;
 
+pub const DATA_ROOT: &str = "/run/lab/store/data";
+/// The directory of the data root with the logs of removed tasks. They differ in size, so only their number is sampled.
+pub const KEPT_LOGS: &str = "task-logs";
+
 /// The name of each value of a sample, and the growth that still counts as flat.
-pub const TOLERANCES: [(&str, u64); 6] = [
+pub const TOLERANCES: [(&str, u64); 7] = [
     // The allocator's fragmentation.
     ("memory in KiB", 2048),
     // The blocking pool grows in steps with the load.
@@ -20,6 +24,8 @@ pub const TOLERANCES: [(&str, u64); 6] = [
     ("disk use in KiB, without Raft", 256),
     // One segment, and the variation of the snapshot.
     ("Raft's disk use in KiB", 9 * 1024),
+    // Those that arrive between two trims.
+    ("logs of removed tasks", 16),
 ];
 
 /// The values in the order of [`TOLERANCES`].
@@ -46,10 +52,14 @@ pub fn sample(cluster: &Cluster, node: &str) -> Sample {
     let descriptors = fs::read_dir(process.join("fd")).unwrap().count();
     let (mut other, mut raft) = (DiskUse::default(), DiskUse::default());
     other.add(&file("/run/skep"));
-    for entry in fs::read_dir(file("/run/lab/store/data")).unwrap().flatten() {
-        match entry.file_name() == "manager" {
-            true => raft.add(&entry.path()),
-            false => other.add(&entry.path()),
+    let mut kept_logs = 0;
+    for entry in fs::read_dir(file(DATA_ROOT)).unwrap().flatten() {
+        match entry.file_name().to_str() {
+            Some("manager") => raft.add(&entry.path()),
+            Some(KEPT_LOGS) => kept_logs = fs::read_dir(entry.path()).unwrap().count(),
+            // It grows until its limit, which the rounds would take weeks to reach.
+            Some("audit") => {}
+            _ => other.add(&entry.path()),
         }
     }
     [
@@ -60,6 +70,7 @@ pub fn sample(cluster: &Cluster, node: &str) -> Sample {
         other.files + raft.files,
         other.bytes / 1024,
         raft.bytes / 1024,
+        kept_logs as u64,
     ]
 }
 
