@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 use skep_harness::cluster::{Cluster, node, pause};
+use skep_proto::channel;
 use skep_proto::cluster::ClusterSpec;
+use skep_proto::wire::v1::ListTasksRequest;
+use skep_proto::wire::v1::control_client::ControlClient;
 
 use crate::SKEP;
 
@@ -60,6 +63,23 @@ fn three_replicas_run_on_three_nodes_through_any_manager() {
     for number in 1..=3 {
         assert_eq!(spread(&cluster, &node(number), "web").len(), 3);
     }
+}
+
+/// The CLI would hide a broken connection to the leader by trying again.
+#[test]
+fn a_follower_forwards_many_calls_without_an_error() {
+    let cluster = Cluster::up(SKEP, 2, 0);
+    let leader = cluster.leader("node-1").expect("a leader");
+    let follower = node(if leader == "node-1" { 2 } else { 1 });
+    let socket = cluster.lab.socket(&follower).unwrap();
+
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let mut control = ControlClient::new(channel::connect_unix(&socket).await.unwrap());
+        for call in 0..250 {
+            let listed = control.list_tasks(ListTasksRequest::default()).await;
+            assert!(listed.is_ok(), "call {call}: {listed:?}");
+        }
+    });
 }
 
 #[test]
