@@ -4,12 +4,14 @@
 //! client retries.
 
 use std::convert::Infallible;
-use std::future::Future;
+use std::future::{Future, ready};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
+use http_body_util::{BodyStream, StreamBody};
 use skep_proto::channel;
 use tokio::sync::watch;
 use tonic::Status;
@@ -139,6 +141,14 @@ pub fn no_leader() -> Status {
     )
 }
 
+/// The empty frame that ends a request is no longer marked as the last once a layer has wrapped the body. The leader's HTTP/2
+/// server takes a hundred unmarked ones for a flood, and closes the connection with all its calls.
+fn without_empty_frames(body: Body) -> Body {
+    let frames = BodyStream::new(body)
+        .try_filter(|frame| ready(frame.data_ref().is_none_or(|data| !data.is_empty())));
+    Body::new(StreamBody::new(frames))
+}
+
 /// Sends a call to the leader, with the caller's address and node in its headers.
 pub(crate) async fn pass_on(
     mut request: Request<Body>,
@@ -162,7 +172,7 @@ pub(crate) async fn pass_on(
         }
     };
     let sent = match std::future::poll_fn(|context| channel.poll_ready(context)).await {
-        Ok(()) => channel.call(request).await,
+        Ok(()) => channel.call(request.map(without_empty_frames)).await,
         Err(error) => Err(error),
     };
     sent.unwrap_or_else(|error| {
