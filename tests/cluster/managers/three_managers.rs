@@ -67,6 +67,7 @@ fn three_replicas_run_on_three_nodes_through_any_manager() {
 
 /// The CLI would hide a broken connection to the leader by trying again.
 #[test]
+#[ignore = "slow tier"]
 fn a_follower_forwards_many_calls_without_an_error() {
     let cluster = Cluster::up(SKEP, 2, 0);
     let leader = cluster.leader("node-1").expect("a leader");
