@@ -1,7 +1,7 @@
 //! Decides whether a series of samples is flat.
 
 /// The number of samples in each third, below which a median says nothing.
-pub const MIN_WINDOW: usize = 5;
+const MIN_WINDOW: usize = 5;
 
 /// The medians of the second and the last third of a series. The first third is the warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -21,7 +21,7 @@ use skep_manager::state::EVENTS_KEPT;
 use skep_proto::message;
 use skep_proto::wire::v2::TaskLog;
 
-use growth::{MIN_WINDOW, Trend};
+use growth::Trend;
 use usage::{DATA_ROOT, KEPT_LOGS, Sample, TOLERANCES};
 
 /// Sets another length than 30 minutes.
@@ -30,6 +30,11 @@ const MINUTES: &str = "SKEP_SOAK_MINUTES";
 const PROGRAM: &str = "SKEP_BENCH_PROGRAM";
 /// Two managers and a worker.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+/// The number of samples in a run, at equal distances.
+const SAMPLES: u32 = 24;
+/// The rest before a sample. A busy daemon keeps several MiB of free pages, more or fewer with the load of the machine.
+/// It returns them after one whole interval of 5 s with little work.
+const REST: Duration = Duration::from_secs(11);
 
 /// A command that runs until it is killed, which happens when this is dropped.
 struct Client {
@@ -170,11 +175,25 @@ fn resource_use_is_flat_after_the_warm_up() {
     let daemons = || NODES.map(|node| usage::daemon(&cluster, node));
     let (started, begin) = (daemons(), Instant::now());
     let (mut samples, mut followed) = (Vec::<[Sample; NODES.len()]>::new(), 0);
-    while begin.elapsed() < Duration::from_secs(60 * minutes) || samples.len() < 3 * MIN_WINDOW {
-        round(&cluster, samples.len());
-        followed = follower.await_output(&cluster, followed);
+    let mut rounds = 0;
+    for number in 1..=SAMPLES {
+        let due = Duration::from_secs(60 * minutes) * number / SAMPLES;
+        loop {
+            round(&cluster, rounds);
+            rounds += 1;
+            followed = follower.await_output(&cluster, followed);
+            if begin.elapsed() + REST >= due {
+                break;
+            }
+        }
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "nothing outside a daemon shows that it has returned its free pages"
+        )]
+        std::thread::sleep(REST);
         let sample = NODES.map(|node| usage::sample(&cluster, node));
-        println!("{:>5} s {sample:?}", begin.elapsed().as_secs());
+        let seconds = begin.elapsed().as_secs();
+        println!("{seconds:>5} s {rounds:>4} rounds {sample:?}");
         samples.push(sample);
     }
     assert_eq!(daemons(), started, "a daemon has restarted");
