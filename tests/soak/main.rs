@@ -26,12 +26,14 @@ use usage::{DATA_ROOT, KEPT_LOGS, Sample, TOLERANCES};
 
 /// Sets another length than 30 minutes.
 const MINUTES: &str = "SKEP_SOAK_MINUTES";
+/// The pace of an idle machine. A slower one takes longer, because the heaps settle after a number of rounds.
+const ROUNDS_PER_MINUTE: usize = 12;
 /// Names another `skep` binary, as for the benchmarks.
 const PROGRAM: &str = "SKEP_BENCH_PROGRAM";
 /// Two managers and a worker.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// The number of samples in a run, at equal distances.
-const SAMPLES: u32 = 24;
+const SAMPLES: usize = 24;
 /// The rest before a sample. A busy daemon keeps several MiB of free pages, more or fewer with the load of the machine.
 /// It returns them after one whole interval of 5 s with little work.
 const REST: Duration = Duration::from_secs(11);
@@ -151,7 +153,7 @@ fn round(cluster: &Cluster, number: usize) {
 
 #[test]
 fn resource_use_is_flat_after_the_warm_up() {
-    let minutes = std::env::var(MINUTES).map_or(30, |it| it.parse().expect(MINUTES));
+    let minutes: usize = std::env::var(MINUTES).map_or(30, |it| it.parse().expect(MINUTES));
     let program = std::env::var(PROGRAM);
     let program = program.as_deref();
     let cluster = Cluster::up(program.unwrap_or(env!("CARGO_BIN_EXE_skep-tested")), 2, 1);
@@ -177,14 +179,10 @@ fn resource_use_is_flat_after_the_warm_up() {
     let (mut samples, mut followed) = (Vec::<[Sample; NODES.len()]>::new(), 0);
     let mut rounds = 0;
     for number in 1..=SAMPLES {
-        let due = Duration::from_secs(60 * minutes) * number / SAMPLES;
-        loop {
+        while rounds < ROUNDS_PER_MINUTE * minutes * number / SAMPLES {
             round(&cluster, rounds);
             rounds += 1;
             followed = follower.await_output(&cluster, followed);
-            if begin.elapsed() + REST >= due {
-                break;
-            }
         }
         #[expect(
             clippy::disallowed_methods,
