@@ -153,7 +153,7 @@ fn round(cluster: &Cluster, number: usize) {
 
 #[test]
 fn resource_use_is_flat_after_the_warm_up() {
-    let minutes: usize = std::env::var(MINUTES).map_or(30, |it| it.parse().expect(MINUTES));
+    let minutes: usize = std::env::var(MINUTES).map_or(30, |text| text.parse().expect(MINUTES));
     let program = std::env::var(PROGRAM);
     let program = program.as_deref();
     let cluster = Cluster::up(program.unwrap_or(env!("CARGO_BIN_EXE_skep-tested")), 2, 1);
@@ -179,7 +179,9 @@ fn resource_use_is_flat_after_the_warm_up() {
     let (mut samples, mut followed) = (Vec::<[Sample; NODES.len()]>::new(), 0);
     let mut rounds = 0;
     for number in 1..=SAMPLES {
-        while rounds < ROUNDS_PER_MINUTE * minutes * number / SAMPLES {
+        // At least one round before each sample, or the shortest run would pass without any work.
+        let due = (ROUNDS_PER_MINUTE * minutes * number / SAMPLES).max(number);
+        while rounds < due {
             round(&cluster, rounds);
             rounds += 1;
             followed = follower.await_output(&cluster, followed);
