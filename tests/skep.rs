@@ -1,5 +1,8 @@
 //! The `skep` binary.
 
+#[path = "soak/heap.rs"]
+mod heap;
+
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -7,5 +10,6 @@ fn main() -> ExitCode {
     if std::env::current_exe().is_ok_and(|it| it.starts_with("/usr/local/bin")) {
         skep_proto::version::set_commit("0123abcd");
     }
+    heap::report();
     skep_cli::run()
 }

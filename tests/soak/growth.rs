@@ -3,6 +3,13 @@
 /// The number of samples in each third, below which a median says nothing.
 const MIN_WINDOW: usize = 5;
 
+/// Returns `None` if there are no values.
+pub fn median(values: &[u64]) -> Option<u64> {
+    let mut sorted = values.to_vec();
+    sorted.sort_unstable();
+    sorted.get(sorted.len() / 2).copied()
+}
+
 /// The medians of the second and the last third of a series. The first third is the warm-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trend {
@@ -14,11 +21,7 @@ impl Trend {
     /// Returns `None` if the series is too short.
     pub fn of(series: &[u64]) -> Option<Self> {
         let window = series.len() / 3;
-        let mut thirds = series.rchunks(window.max(1)).map(|third| {
-            let mut third = third.to_vec();
-            third.sort_unstable();
-            third[third.len() / 2]
-        });
+        let mut thirds = series.rchunks(window.max(1)).filter_map(median);
         let (after, before) = (thirds.next()?, thirds.next()?);
         (window >= MIN_WINDOW).then_some(Self { before, after })
     }

@@ -8,6 +8,8 @@
 )]
 
 mod growth;
+#[expect(dead_code, reason = "the daemons start the reports")]
+mod heap;
 mod usage;
 
 use std::fs::{self, File};
@@ -22,13 +24,13 @@ use skep_proto::message;
 use skep_proto::wire::v2::TaskLog;
 
 use growth::Trend;
-use usage::{DATA_ROOT, KEPT_LOGS, Sample, TOLERANCES};
+use usage::{DATA_ROOT, KEPT_LOGS, Memory, Sample, TOLERANCES};
 
 /// Sets another length than 30 minutes.
 const MINUTES: &str = "SKEP_SOAK_MINUTES";
 /// The pace of an idle machine. A slower one takes longer, because the heaps settle after a number of rounds.
 const ROUNDS_PER_MINUTE: usize = 12;
-/// Names another `skep` binary, as for the benchmarks.
+/// Names another `skep` binary, as for the benchmarks. It does not report its heap, so its resident memory is judged.
 const PROGRAM: &str = "SKEP_BENCH_PROGRAM";
 /// Two managers and a worker.
 const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
@@ -156,8 +158,10 @@ fn resource_use_is_flat_after_the_warm_up() {
     let minutes: usize = std::env::var(MINUTES).map_or(30, |text| text.parse().expect(MINUTES));
     let program = std::env::var(PROGRAM);
     let program = program.as_deref();
+    let memory = program.map_or(Memory::HeapInUse, |_| Memory::Resident);
     let cluster = Cluster::up(program.unwrap_or(env!("CARGO_BIN_EXE_skep-tested")), 2, 1);
     for node in NODES {
+        usage::ask_for_readings(&cluster, node);
         fill_kept_logs(&cluster, node);
         cluster.until("all nodes are ready", || cluster.ready() == NODES.len());
     }
@@ -191,9 +195,10 @@ fn resource_use_is_flat_after_the_warm_up() {
             reason = "nothing outside a daemon shows that it has returned its free pages"
         )]
         std::thread::sleep(REST);
-        let sample = NODES.map(|node| usage::sample(&cluster, node));
+        let sample = NODES.map(|node| usage::sample(&cluster, node, memory));
         let seconds = begin.elapsed().as_secs();
-        println!("{seconds:>5} s {rounds:>4} rounds {sample:?}");
+        let resident = NODES.map(|node| usage::resident_kib(&cluster, node));
+        println!("{seconds:>5} s {rounds:>4} rounds {sample:?}, resident {resident:?}");
         samples.push(sample);
     }
     assert_eq!(daemons(), started, "a daemon has restarted");

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use skep_harness::cluster::Cluster;
 use skep_lab::DaemonStatus;
+
+use crate::growth::median;
+use crate::heap::READINGS;
 
 pub const DATA_ROOT: &str = "/run/lab/store/data";
 /// The directory of the data root with the logs of removed tasks. They differ in size, so only their number is sampled.
@@ -13,7 +16,7 @@ pub const KEPT_LOGS: &str = "task-logs";
 
 /// The name of each value of a sample, and the growth that still counts as flat.
 pub const TOLERANCES: [(&str, u64); 7] = [
-    // The allocator's fragmentation.
+    // Buffers and tables that grow in steps.
     ("memory in KiB", 2048),
     // The blocking pool grows in steps with the load.
     ("threads", 8),
@@ -41,14 +44,55 @@ pub fn daemon(cluster: &Cluster, node: &str) -> u32 {
     .unwrap_or_else(|| panic!("the daemon of {node} has exited\n{}", cluster.logs()))
 }
 
-pub fn sample(cluster: &Cluster, node: &str) -> Sample {
+/// The measure of a daemon's memory.
+#[derive(Clone, Copy)]
+pub enum Memory {
+    /// The median since the previous sample, because a manager's heap swings with its snapshots.
+    HeapInUse,
+    Resident,
+}
+
+/// Takes effect when the daemon of the node starts again.
+pub fn ask_for_readings(cluster: &Cluster, node: &str) {
+    fs::write(readings_file(cluster, node), "").unwrap();
+}
+
+fn readings_file(cluster: &Cluster, node: &str) -> PathBuf {
+    cluster.lab.file(node, Path::new(READINGS)).unwrap()
+}
+
+/// Returns the readings since the last call.
+fn take_readings(cluster: &Cluster, node: &str) -> Vec<u64> {
+    let file = readings_file(cluster, node);
+    let text = fs::read_to_string(&file).unwrap();
+    fs::write(file, "").unwrap();
+    text.lines().map(|line| line.parse().unwrap()).collect()
+}
+
+fn process_directory(cluster: &Cluster, node: &str) -> PathBuf {
+    let path = format!("/proc/{}", daemon(cluster, node));
+    cluster.lab.file(node, Path::new(&path)).unwrap()
+}
+
+fn status_field(cluster: &Cluster, node: &str, name: &str) -> u64 {
+    let status = fs::read_to_string(process_directory(cluster, node).join("status")).unwrap();
+    let (_, rest) = status.split_once(name).unwrap();
+    rest.split_whitespace().next().unwrap().parse().unwrap()
+}
+
+/// Without the pages of the program, which the kernel loads and drops as it likes.
+pub fn resident_kib(cluster: &Cluster, node: &str) -> u64 {
+    status_field(cluster, node, "RssAnon:") + status_field(cluster, node, "VmSwap:")
+}
+
+pub fn sample(cluster: &Cluster, node: &str, memory: Memory) -> Sample {
     let file = |path: &str| cluster.lab.file(node, Path::new(path)).unwrap();
-    let process = file(&format!("/proc/{}", daemon(cluster, node)));
-    let status = fs::read_to_string(process.join("status")).unwrap();
-    let field = |name: &str| -> u64 {
-        let (_, rest) = status.split_once(name).unwrap();
-        rest.split_whitespace().next().unwrap().parse().unwrap()
+    let memory_kib = match memory {
+        Memory::HeapInUse => median(&take_readings(cluster, node))
+            .unwrap_or_else(|| panic!("the daemon of {node} does not report its heap")),
+        Memory::Resident => resident_kib(cluster, node),
     };
+    let process = process_directory(cluster, node);
     let descriptors = fs::read_dir(process.join("fd")).unwrap().count();
     let (mut other, mut raft) = (DiskUse::default(), DiskUse::default());
     other.add(&file("/run/skep"));
@@ -63,9 +107,8 @@ pub fn sample(cluster: &Cluster, node: &str) -> Sample {
         }
     }
     [
-        // Not the pages of the program, which the kernel loads and drops as it likes.
-        field("RssAnon:") + field("VmSwap:"),
-        field("Threads:"),
+        memory_kib,
+        status_field(cluster, node, "Threads:"),
         descriptors as u64,
         other.files + raft.files,
         other.bytes / 1024,

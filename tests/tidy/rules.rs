@@ -112,8 +112,9 @@ const API_BOUNDARY: [&str; 34] = [
 ];
 
 /// Files that may hold `unsafe`: they speak to the kernel.
-const KERNEL: [&str; 16] = [
+const KERNEL: [&str; 17] = [
     "daemon/src/allocator.rs",
+    "tests/soak/heap.rs",
     "worker/runtime/src/cgroup/guard/resident.rs",
     "daemon/engine-api/src/kernel.rs",
     "daemon/src/check/kernel.rs",
