@@ -136,6 +136,35 @@ fn a_failure_withdraws_the_pass_and_stops_no_other_part() {
 }
 
 #[test]
+fn each_slow_test_runs_in_exactly_one_part() {
+    let repository = Repository::new();
+    repository.run(".ci/full $(.ci/full --list | awk '/^slow/ { print $1 }')");
+    let calls = repository.take_calls();
+    let filters = calls.iter().filter_map(|call| call.split_once("--ignored"));
+    let filters: Vec<&str> = filters.map(|(_, filters)| filters).collect();
+
+    for test in [
+        "volumes::one",
+        "nodes::one",
+        "docker::networks::one",
+        "services::volumes::one",
+        "rollouts::one",
+        "a_new_module::one",
+    ] {
+        let parts = filters.iter().filter(|filters| selects(filters, test));
+        assert_eq!(parts.count(), 1, "{test}: {filters:?}");
+    }
+}
+
+/// Whether a test binary with these filters runs the test.
+fn selects(filters: &str, test: &str) -> bool {
+    let mut lists = filters.split("--skip");
+    let wanted: Vec<&str> = lists.next().unwrap().split_whitespace().collect();
+    (wanted.is_empty() || wanted.iter().any(|name| test.contains(name)))
+        && !lists.any(|name| test.contains(name.trim()))
+}
+
+#[test]
 fn a_part_does_not_run_after_its_build_failed() {
     let output = Repository::new().try_run(".ci/full static");
 
