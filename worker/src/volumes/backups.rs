@@ -52,9 +52,13 @@ impl Volumes {
         })
     }
 
-    /// Moves the content of a volume that no container uses to `target`, and leaves it empty. Blocks.
+    /// Moves the content of a volume that no container uses to `target`, and leaves it empty. Does nothing if
+    /// `target` exists, so it can be repeated. Blocks.
     pub(crate) fn take_content(&self, name: &str, target: &Path) -> Result<(), VolumeError> {
         self.locked(name, |dir| {
+            if target.exists() {
+                return Ok(());
+            }
             self.check_unused(dir)?;
             fs::rename(dir.content(), target).doing("restore", target)?;
             fs::create_dir(dir.content()).doing("create", &dir.content())

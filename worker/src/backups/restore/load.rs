@@ -304,18 +304,17 @@ impl Restore {
         if !exists(&self.directory.join(LOADED)) {
             return Err(interrupted());
         }
-        let volumes = &self.backups.0.volumes;
-        for (_, copy) in self.load_volumes() {
-            volumes.check_stopped(&copy)?;
+        // Each of these may have to wait, whatever an earlier check has said: a stopped task counts as a user again from
+        // the end of its assignment until its container is removed.
+        for (name, copy) in self.load_volumes() {
+            let target = self.downloaded(name);
+            target.parent().map(create_private).transpose()?;
+            self.backups.0.volumes.take_content(&copy, &target)?;
         }
 
         // After a crash, a second attempt would stage the volumes that the first has emptied.
         remove(&self.directory.join(LOADED))?;
         sync(&self.directory)?;
-        for (name, copy) in self.load_volumes() {
-            create_private(&self.downloaded(name))?;
-            volumes.take_content(&copy, &self.downloaded(name))?;
-        }
         self.stage()
     }
 }

@@ -144,3 +144,23 @@ fn a_huge_sparse_file_keeps_its_holes_and_link_loops_are_copied_as_links() {
     assert!(content.join("loop").is_symlink());
     rig.volumes().release(TASK).unwrap();
 }
+
+#[test]
+fn the_content_is_taken_once_and_only_after_its_user_is_gone() {
+    let rig = Rig::new();
+    fs::write(rig.lower().join("rows"), "loaded").unwrap();
+    rig.acquire(TASK, &named("data1")).unwrap();
+    let (volumes, target) = (rig.volumes(), rig.directory.path().join("taken"));
+
+    // A stopped task that is no longer assigned.
+    volumes.mark_stopped(TASK);
+    let refused = volumes.take_content("data1", &target);
+    assert!(matches!(refused, Err(VolumeError::InUse { .. })));
+    assert!(!target.exists());
+
+    volumes.release(TASK).unwrap();
+    for _ in 0..2 {
+        volumes.take_content("data1", &target).unwrap();
+        assert_eq!(texts(&target), [text("rows", "loaded")]);
+    }
+}
