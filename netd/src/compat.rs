@@ -29,3 +29,5 @@ impl std::panic::UnwindSafe for crate::FakeKernel {}
 impl std::panic::RefUnwindSafe for crate::FakeKernel {}
 impl std::panic::UnwindSafe for crate::LinuxKernel {}
 impl std::panic::RefUnwindSafe for crate::LinuxKernel {}
+impl std::panic::UnwindSafe for crate::standby::Feed {}
+impl std::panic::RefUnwindSafe for crate::standby::Feed {}

@@ -5,6 +5,7 @@
     reason = "a test ends where an expectation is broken"
 )]
 
+mod inline_exports;
 mod public_items;
 
 use std::fs;

@@ -5,6 +5,7 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
+pub use crate::compat::in_examples::feeds;
 use crate::programs::{Layout, write};
 
 const PATH: [&str; 2] = [
@@ -47,7 +48,7 @@ exec busybox httpd -f -p ${PORT:-80} -h /tmp/page
 ";
 
 /// A page that is served when all of `needed` succeed.
-fn page(layout: &Layout, name: &str, text: &str, needed: &[&str]) -> PathBuf {
+pub(crate) fn page(layout: &Layout, name: &str, text: &str, needed: &[&str]) -> PathBuf {
     let tag = name.replace(['/', ':'], "-");
     layout.add(&tag, |tree| {
         write(tree, "usr/local/bin/page", PAGE);
@@ -83,7 +84,7 @@ fn owned(path: &Path, by: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(0o700)).expect("a mode");
 }
 
-fn shell() -> Layout {
+pub(crate) fn shell() -> Layout {
     Layout::new(&["dash", "busybox-static"])
 }
 
@@ -153,7 +154,7 @@ pub fn backup() -> Vec<PathBuf> {
     ]
 }
 
-fn postgres() -> PathBuf {
+pub(crate) fn postgres() -> PathBuf {
     let packages = ["postgresql-15", "postgresql-client-15", "dash", "coreutils"];
     let postgres = Layout::new(&packages);
     postgres.add("16", |tree| {
