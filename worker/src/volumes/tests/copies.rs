@@ -150,7 +150,8 @@ fn the_content_is_taken_once_and_only_after_its_user_is_gone() {
     let rig = Rig::new();
     fs::write(rig.lower().join("rows"), "loaded").unwrap();
     rig.acquire(TASK, &named("data1")).unwrap();
-    let (volumes, target) = (rig.volumes(), rig.directory.path().join("taken"));
+    let volumes = rig.volumes();
+    let target = rig.directory.path().join("taken");
 
     // A stopped task that is no longer assigned.
     volumes.mark_stopped(TASK);
