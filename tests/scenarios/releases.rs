@@ -335,6 +335,11 @@ fn both_copies_of_a_moved_volume_of_each_release_are_read() {
     }
 }
 
+/// 8efa3663 and f2da1717 dropped `$abc` from a default, and so damaged a password's hash.
+fn with_corrected_hash(released: &str) -> String {
+    released.replace("HASH: $$2y$$10.D/e", "HASH: $$2y$$10$$abc.D/e")
+}
+
 #[test]
 fn stack_files_are_read_as_by_each_release() {
     let mut compared = 0;
@@ -346,7 +351,8 @@ fn stack_files_are_read_as_by_each_release() {
         for release in releases() {
             let path = release.join("stacks").join(&name);
             if let Ok(released) = fs::read_to_string(&path) {
-                assert_eq!(config.text, Some(released), "{}", path.display());
+                let expected = with_corrected_hash(&released);
+                assert_eq!(config.text, Some(expected), "{}", path.display());
                 compared += 1;
             }
         }
