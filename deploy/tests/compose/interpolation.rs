@@ -65,6 +65,7 @@ fn a_default_that_the_two_tools_read_differently_is_read_as_in_compose_with_a_wa
         ("${ABSENT:-a$SET}", "av"),
         ("${ABSENT-$$2y$$abc}", "$2y$abc"),
         ("${EMPTY:-${ABSENT:-x}}", "x"),
+        ("${EMPTY:-${ABSENT:-x$SUFFIX}}", "x"),
         ("${SET:-${OTHER}}", "v"),
     ] {
         assert_eq!(value(text), Ok(expected.to_owned()), "{text}");
@@ -73,6 +74,40 @@ fn a_default_that_the_two_tools_read_differently_is_read_as_in_compose_with_a_wa
         let warning = "compose.yaml:1:22: variables are interpolated as in Compose; docker stack gives another value";
         assert!(warnings.contains(warning), "{text}: {warnings}");
     }
+}
+
+#[test]
+fn an_unset_variable_in_a_default_is_dropped_where_a_dollar_sign_is_invalid() {
+    for (keys, default) in [
+        ("image: x, ports: ['VALUE:80']", "8080"),
+        ("image: x, ports: [{target: 'VALUE'}]", "80"),
+        ("image: x, mem_limit: 'VALUE'", "64m"),
+        ("image: x, stop_grace_period: 'VALUE'", "5s"),
+        ("image: x, deploy: {replicas: 'VALUE'}", "2"),
+        (
+            "image: x, healthcheck: {test: 'true', interval: 'VALUE'}",
+            "5s",
+        ),
+    ] {
+        let with = |value: &str| {
+            let keys = keys.replace("VALUE", value);
+            Fixture::new(&format!("services: {{a: {{{keys}}}}}"))
+        };
+        let literal = with(&format!("{default}$$SUFFIX"));
+        assert!(literal.wanted().is_err(), "{keys}");
+
+        let fixture = with(&format!("${{ABSENT:-{default}$SUFFIX}}"));
+        assert_eq!(fixture.config(), with(default).config());
+        let warnings = fixture.warnings();
+        assert!(warnings.contains("SUFFIX is not set"), "{warnings}");
+    }
+}
+
+#[test]
+fn a_hash_is_kept_under_a_name_that_is_also_a_key_of_a_service() {
+    let compose = "services: {ports: {image: x, environment: {image: '${ABSENT:-$2y$abc}'}}}";
+
+    assert!(Fixture::new(compose).config().contains("$$2y$$abc"));
 }
 
 #[test]

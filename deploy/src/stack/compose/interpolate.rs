@@ -1,6 +1,7 @@
 //! Variable interpolation: `$NAME`, and `${NAME}` with its operators, which may be nested. Pure.
 
 mod docker_stack;
+mod typed_keys;
 
 use std::collections::BTreeSet;
 
@@ -34,23 +35,40 @@ pub fn interpolate(
     findings: &mut Findings,
     budget: &Budget,
 ) -> Result<(), ComposeError> {
+    below(node, &[], known, findings, budget)
+}
+
+/// Interpolates the values below `node`, to which the keys in `path` lead.
+fn below(
+    node: &mut Node,
+    path: &[&str],
+    known: Lookup<'_>,
+    findings: &mut Findings,
+    budget: &Budget,
+) -> Result<(), ComposeError> {
     match &mut node.value {
         Value::Null => Ok(()),
         Value::Text { text, .. } => {
             if text.contains('$') {
-                *text = value(text, known, findings, budget, &node.at)?;
+                let unset = if typed_keys::is_typed(path) {
+                    UnsetInDefault::Dropped
+                } else {
+                    UnsetInDefault::Kept
+                };
+                *text = value(text, known, findings, budget, &node.at, unset)?;
             }
             Ok(())
         }
         Value::List(list) => list
             .iter_mut()
-            .try_for_each(|node| interpolate(node, known, findings, budget)),
+            .try_for_each(|node| below(node, path, known, findings, budget)),
         Value::Map(map) => map.iter_mut().try_for_each(|(key, entry)| {
             // A mode from a variable is a string to Compose, and so octal.
             if let Value::Text { text, quoted } = &mut entry.node.value {
                 *quoted |= key == "mode" && text.contains('$');
             }
-            interpolate(&mut entry.node, known, findings, budget)
+            let path = [path, &[key.as_str()]].concat();
+            below(&mut entry.node, &path, known, findings, budget)
         }),
     }
 }
@@ -62,8 +80,9 @@ fn value(
     findings: &mut Findings,
     budget: &Budget,
     at: &SourceLocation,
+    unset: UnsetInDefault,
 ) -> Result<String, ComposeError> {
-    let (own, is_malformed) = scan(text, known, findings, budget, at, Origin::ComposeFile);
+    let (own, is_malformed) = scan(text, known, findings, budget, at, unset);
     if own.is_err() && !is_malformed {
         return own;
     }
@@ -97,14 +116,16 @@ pub fn substitute(
     budget: &Budget,
     at: &SourceLocation,
 ) -> Result<String, ComposeError> {
-    scan(text, known, findings, budget, at, Origin::EnvFile).0
+    scan(text, known, findings, budget, at, UnsetInDefault::Dropped).0
 }
 
-/// Where a text is from. `docker stack` interpolates only in compose files.
+/// What becomes of a `$name` in a default if that variable is not set.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    ComposeFile,
-    EnvFile,
+enum UnsetInDefault {
+    /// The default stays as written, as in `docker stack`.
+    Kept,
+    /// As in Compose. `docker stack` does not interpolate env files, and refuses a dollar sign in a number or a name.
+    Dropped,
 }
 
 /// Also returns whether an error is one of syntax.
@@ -114,7 +135,7 @@ fn scan(
     findings: &mut Findings,
     budget: &Budget,
     at: &SourceLocation,
-    origin: Origin,
+    unset: UnsetInDefault,
 ) -> (Result<String, ComposeError>, bool) {
     let mut scan = Scan {
         rest: text,
@@ -124,7 +145,7 @@ fn scan(
         budget,
         at,
         is_malformed: false,
-        origin,
+        unset,
     };
     (scan.until_end(0), scan.is_malformed)
 }
@@ -135,7 +156,7 @@ struct Scan<'a, 'k> {
     known: Lookup<'k>,
     findings: &'a mut Findings,
     is_malformed: bool,
-    origin: Origin,
+    unset: UnsetInDefault,
     budget: &'a Budget,
     at: &'a SourceLocation,
 }
@@ -278,8 +299,10 @@ impl<'k> Scan<'_, 'k> {
                 "{at}: the operand of variable {name} ends at its first \"}}\", as in docker stack; Compose pairs the braces"
             ));
         }
+        // Only Compose nests variables, so its reading holds for an inner default.
         if let (Operator::Default, Some((default, after))) = (operator, operand)
             && needed
+            && depth == 0
             && self.would_lose_text(default)
         {
             self.findings.differences.insert(format!(
@@ -310,7 +333,7 @@ impl<'k> Scan<'_, 'k> {
 
     /// Whether Compose would take a part of a default for an unset variable and drop it, as in the hash `$2y$10$abc`.
     fn would_lose_text(&self, default: &str) -> bool {
-        if self.origin != Origin::ComposeFile || default.contains("${") {
+        if self.unset == UnsetInDefault::Dropped || default.contains("${") {
             return false;
         }
         let is_outside = |c: char| !c.is_ascii_alphanumeric() && c != '_';
