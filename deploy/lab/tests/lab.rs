@@ -21,7 +21,7 @@ mod whole;
 use std::panic::catch_unwind;
 use std::process::ExitCode;
 
-const TESTS: [(&str, fn()); 9] = [
+const TESTS: [(&str, fn()); 10] = [
     ("nodes_are_isolated", whole::nodes_are_isolated),
     (
         "a_cut_node_is_unreachable",
@@ -42,6 +42,10 @@ const TESTS: [(&str, fn()); 9] = [
     (
         "commands_report_their_exit_status",
         whole::commands_report_their_exit_status,
+    ),
+    (
+        "processes_are_listed_while_others_exit",
+        whole::processes_are_listed_while_others_exit,
     ),
     (
         "two_labs_coexist_and_leave_nothing",

@@ -19,12 +19,21 @@ fn own_network() -> std::path::PathBuf {
     std::fs::read_link("/proc/thread-self/ns/net").unwrap()
 }
 
+/// Returns the PID, name and state of each process of a node, one per line.
 fn processes(lab: &Lab, node: &str) -> String {
-    stdout_of(
-        lab,
-        node,
-        &["sh", "-c", "cat /proc/[0-9]*/stat | cut -d' ' -f1-3"],
-    )
+    // A process can exit after the shell has listed it. `grep -s` skips it, where `cat` would report an error.
+    let script = "grep -hs '' /proc/[0-9]*/stat | cut -d' ' -f1-3";
+    let listing = stdout_of(lab, node, &["sh", "-c", script]);
+    assert!(listing.starts_with("1 (lab-"), "{listing}");
+    listing
+}
+
+/// Returns the PID of the process of a node that has this name and is asleep.
+fn sleeping(lab: &Lab, node: &str, name: &str) -> Option<String> {
+    let ending = format!(" ({name}) S");
+    processes(lab, node)
+        .lines()
+        .find_map(|line| line.strip_suffix(&ending).map(String::from))
 }
 
 pub fn nodes_are_isolated() {
@@ -151,7 +160,10 @@ pub fn killing_a_daemon_kills_nothing_else() {
         own
     );
     assert_ne!(own_network(), own);
-    assert!(processes(&lab, "node-1").contains("(sleep) S"));
+    // The daemon does not wait for its orphan to reach `sleep`.
+    eventually("the orphan sleeps", || {
+        sleeping(&lab, "node-1", "sleep").is_some()
+    });
     lab.kill_daemon("node-1").unwrap();
     let all = lab.nodes().unwrap();
     assert_eq!(all[0].power, Power::On);
@@ -165,16 +177,8 @@ pub fn killing_a_daemon_kills_nothing_else() {
             .to_string()
             .contains("skep lab start node-1")
     );
-    assert!(processes(&lab, "node-1").contains("(sleep) S"));
-    stdout_of(
-        &lab,
-        "node-1",
-        &[
-            "sh",
-            "-c",
-            "kill $(cut -d' ' -f1,2 /proc/[0-9]*/stat | grep sleep | cut -d' ' -f1)",
-        ],
-    );
+    let orphan = sleeping(&lab, "node-1", "sleep").unwrap();
+    stdout_of(&lab, "node-1", &["sh", "-c", &format!("kill {orphan}")]);
     eventually("the orphan is reaped", || {
         !processes(&lab, "node-1").contains("(sleep)")
     });
@@ -223,14 +227,31 @@ pub fn commands_report_their_exit_status() {
         stdout_of(&lab, "node-1", &["sh", "-c", "echo $SKEP_HOST"]),
         "unix:///run/skep/skep.sock"
     );
-    let mut child = lab.spawn("node-1", &["sleep", "777"]).unwrap();
-    eventually("it runs", || {
-        processes(&lab, "node-1").contains("(sleep) S")
-    });
+    // Not `sleep`, which the daemon's orphan runs too.
+    let mut child = lab.spawn("node-1", &["tail", "-f", "/dev/null"]).unwrap();
+    eventually("it runs", || sleeping(&lab, "node-1", "tail").is_some());
     child.kill().unwrap();
     assert_eq!(child.wait().unwrap().signal(), Some(9));
-    let alone = "cat /proc/[0-9]*/cmdline | tr '\\0' ' ' | grep -c 'sleep 777' | tr -d '\\n'";
+    // It stays a zombie until the host's init reaps it.
     eventually("it ends with its caller", || {
-        stdout_of(&lab, "node-1", &["sh", "-c", alone]) == "1"
+        processes(&lab, "node-1")
+            .lines()
+            .all(|line| !line.contains("(tail)") || line.ends_with(" Z"))
     });
+}
+
+pub fn processes_are_listed_while_others_exit() {
+    let fixture = LabFixture::new(1);
+    let lab = fixture.up();
+    let script = "while :; do sleep 0.001 & sleep 0.002; wait; done";
+    let mut child = lab.spawn("node-1", &["sh", "-c", script]).unwrap();
+
+    for _ in 0..50 {
+        // This checks that the listing has the init process, and that no error was printed.
+        processes(&lab, "node-1");
+    }
+
+    assert!(child.try_wait().unwrap().is_none(), "the loop has ended");
+    child.kill().unwrap();
+    child.wait().unwrap();
 }
