@@ -114,6 +114,11 @@ impl BoundPort {
 
     /// Releases the port.
     async fn close(mut self) {
+        // A child process may hold a copy of a socket (see `RELEASE_TIMEOUT`). It must not take connections that nothing
+        // will serve.
+        if let Err(error) = self.accept(false) {
+            tracing::warn!(%error, "cannot refuse connections on a published port before closing it");
+        }
         self.relays.shutdown().await;
     }
 }
