@@ -62,7 +62,10 @@ pub(super) enum Beacon {
     Exited(TaskId),
 }
 
-fn live_on(view: &View, node: NodeId) -> impl Iterator<Item = (NetworkId, &EndpointView)> {
+pub(crate) fn live_on(
+    view: &View,
+    node: NodeId,
+) -> impl Iterator<Item = (NetworkId, &EndpointView)> {
     view.networks.iter().flat_map(move |network| {
         let endpoints = network.endpoints.iter();
         endpoints

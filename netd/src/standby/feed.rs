@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use tokio::sync::watch;
 
 use super::learning::Tunnels;
 use super::{Contact, Message};
 use crate::dns::Directory;
 use crate::kernel::Kernel;
-use crate::peers::beacon::Beacons;
+use crate::peers::beacon::{Beacons, live_on};
 use crate::reconcile::{CurrentView, Netd};
 
 /// Follows what a standby process has to know. It does not keep its [`Netd`] open.
@@ -23,6 +23,7 @@ pub struct Feed {
     is_cut_off: bool,
     nodes: BTreeSet<NodeId>,
     networks: BTreeSet<NetworkId>,
+    backends: BTreeSet<TaskId>,
 }
 
 impl<K: Kernel> Netd<K> {
@@ -52,6 +53,7 @@ impl<K: Kernel> Netd<K> {
             is_cut_off: false,
             nodes: BTreeSet::new(),
             networks: BTreeSet::new(),
+            backends: BTreeSet::new(),
         };
         feed.directory.mark_changed();
         feed.view.mark_changed();
@@ -60,15 +62,18 @@ impl<K: Kernel> Netd<K> {
 }
 
 impl Feed {
-    /// Waits until the view has a node or a network that the process does not know, or netd is closed. That cannot wait for
-    /// the next heartbeat: the managers already count on the process to learn the addresses there.
+    /// Waits until the view has a node, a network or a local backend that the process does not know, or netd is closed. That
+    /// cannot wait for the next heartbeat: the managers already count on the process to learn the addresses there, and to
+    /// report the exit of the backend.
     pub async fn until_outdated(&self) {
         let has_news = |current: &Option<CurrentView>| {
             current.as_ref().is_some_and(|current| {
                 let mut nodes = current.assigned.nodes.iter();
                 let mut networks = current.assigned.networks.iter();
+                let mut backends = live_on(&current.assigned, current.me);
                 nodes.any(|node| !self.nodes.contains(&node.id))
                     || networks.any(|network| !self.networks.contains(&network.id))
+                    || backends.any(|(_, backend)| !self.backends.contains(&backend.task))
             })
         };
         drop(self.view.clone().wait_for(has_news).await);
@@ -93,6 +98,9 @@ impl Feed {
             let view = &current.assigned;
             self.nodes = view.nodes.iter().map(|node| node.id).collect();
             self.networks = view.networks.iter().map(|network| network.id).collect();
+            self.backends = live_on(view, current.me)
+                .map(|(_, backend)| backend.task)
+                .collect();
         }
         if self.is_cut_off != self.contact.is_lost() {
             self.is_cut_off = !self.is_cut_off;

@@ -2,6 +2,7 @@
 
 use futures_util::FutureExt;
 use skep_netd::standby::Feed;
+use skep_proto::view::EndpointState;
 
 use crate::world::*;
 
@@ -10,7 +11,7 @@ fn is_outdated(feed: &Feed) -> bool {
 }
 
 #[test]
-fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_or_network() {
+fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_network_or_backend() {
     run(|place| async {
         let mut world = World::of(2, place).await;
         let second_node = world.view.nodes.pop().unwrap();
@@ -28,7 +29,14 @@ fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_or_net
         feed.next_lines().unwrap();
 
         world.add_endpoint(NET, 3, WEB, 0);
+        world.set_state(3, EndpointState::Draining);
         world.apply().await;
+        assert!(!is_outdated(&feed));
+
+        world.add_endpoint(NET, 4, WEB, 0);
+        world.apply().await;
+        assert!(is_outdated(&feed));
+        feed.next_lines().unwrap();
         assert!(!is_outdated(&feed));
 
         world.view.nodes.push(second_node);

@@ -192,6 +192,14 @@ fn the_tasks_of_a_silent_daemon_resolve_names_and_are_replaced_once_one_exits() 
     let expected = cluster.shell("node-2", &look_up);
     assert!(expected.contains("Name:"), "{expected}");
 
+    // The standby process sends beacons only once it has a view with the backends, which can take until the next heartbeat.
+    cluster.until("the daemon knows both backends", || {
+        let lookup = look_up.replace(" web.", " tasks.web.");
+        let response = cluster.run("node-2", &["sh", "-c", &lookup]).out;
+        response.matches("Name:").count() == 2
+    });
+    skep_harness::cluster::pause(2 * skep_netd::standby::HEARTBEAT);
+
     cluster.signal("node-2", "STOP");
     assert_eq!(cluster.shell("node-2", &look_up), expected);
     cluster.lab.kill_daemon("node-2").unwrap();
