@@ -459,7 +459,8 @@ fn files_and_logs_outlive_their_task() {
 
     let small = "--log-opt max-size=10k --log-opt max-file=2 --stop-signal KILL";
     let create = format!("service create --name noisy {small} {TOOLS} sh -c");
-    let script = "sleep 1; seq 9000; sleep 9999";
+    // The supervisor writes up to 1 MiB to one file at once. These records are 4 MiB, so some are always rotated away.
+    let script = "sleep 1; seq 60000; sleep 9999";
     cluster.skep("node-1", &Vec::from_iter(create.split(' ').chain([script])));
     cluster.until("the rotation is named", || {
         cluster
