@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
@@ -79,7 +79,7 @@ impl AuditLog {
     }
 
     /// Returns the newest entries that match, newest first.
-    pub(crate) async fn read(&self, query: v2::AuditQuery) -> io::Result<Vec<v2::AuditEntry>> {
+    pub(crate) async fn read(&self, query: wire::AuditQuery) -> io::Result<Vec<wire::AuditEntry>> {
         let (flush, flushed) = oneshot::channel();
         drop(self.queue.send(Queued::Flush(flush)).await);
         drop(flushed.await);

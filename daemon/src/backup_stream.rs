@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 use skep_manager::recovery::Backup;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -15,7 +15,7 @@ const CHUNK: usize = 256 << 10;
 const QUEUE_CAPACITY: usize = 4;
 
 /// Streams a backup in chunks. An incomplete stream ends with an error, unless the receiver is gone.
-pub fn chunks(backup: Backup) -> ReceiverStream<Result<v1::BackupChunk, Status>> {
+pub fn chunks(backup: Backup) -> ReceiverStream<Result<wire::BackupChunk, Status>> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     tokio::task::spawn_blocking(move || {
         let mut out = io::BufWriter::with_capacity(CHUNK, ChunkWriter(sender.clone()));
@@ -27,12 +27,12 @@ pub fn chunks(backup: Backup) -> ReceiverStream<Result<v1::BackupChunk, Status>>
     ReceiverStream::new(receiver)
 }
 
-struct ChunkWriter(mpsc::Sender<Result<v1::BackupChunk, Status>>);
+struct ChunkWriter(mpsc::Sender<Result<wire::BackupChunk, Status>>);
 
 impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let bytes = bytes.get(..bytes.len().min(CHUNK)).unwrap_or_default();
-        let chunk = v1::BackupChunk {
+        let chunk = wire::BackupChunk {
             bytes: bytes.to_vec(),
         };
         let sent = self.0.blocking_send(Ok(chunk));
@@ -46,7 +46,10 @@ impl Write for ChunkWriter {
 }
 
 /// Reads a whole backup from a chunk stream before any of it is used.
-pub async fn read(first: Bytes, mut chunks: Streaming<v1::RestoreChunk>) -> Result<Backup, Status> {
+pub async fn read(
+    first: Bytes,
+    mut chunks: Streaming<wire::RestoreChunk>,
+) -> Result<Backup, Status> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let reading = tokio::task::spawn_blocking(move || {
         Backup::read(&mut ChunkReader {

@@ -16,9 +16,9 @@ use skep_manager::actor;
 use skep_manager::remote::BuildAccess;
 use skep_proto::image::{BUILT_IN, Digest, Image, RegistryAuth, familiar};
 use skep_proto::spec::host::parse_address;
-use skep_proto::wire::successor::builds_server::{Builds, BuildsServer};
-use skep_proto::wire::v1::build_progress::Event as WireEvent;
-use skep_proto::wire::{self, successor, v1};
+use skep_proto::wire;
+use skep_proto::wire::build_progress::Event as WireEvent;
+use skep_proto::wire::builds_server::{Builds, BuildsServer};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -41,7 +41,7 @@ pub fn paths(config: &Config) -> BuilderPaths {
 }
 
 /// Returns the size of the build cache, and its entries. Blocks.
-pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCacheEntry>) {
+pub fn cache(store: &Store, paths: &BuilderPaths) -> (wire::Usage, Vec<wire::BuildCacheEntry>) {
     let millis = |at: SystemTime| {
         wire::millis(
             at.duration_since(SystemTime::UNIX_EPOCH)
@@ -51,7 +51,7 @@ pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCa
     let layers = store
         .cache_entries()
         .into_iter()
-        .map(|it| v1::BuildCacheEntry {
+        .map(|it| wire::BuildCacheEntry {
             id: it.diff_id.hex(),
             is_mount: false,
             bytes: it.bytes,
@@ -61,7 +61,7 @@ pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCa
     let mounts = paths
         .cache_mounts()
         .into_iter()
-        .map(|it| v1::BuildCacheEntry {
+        .map(|it| wire::BuildCacheEntry {
             id: it.id,
             is_mount: true,
             bytes: it.bytes,
@@ -74,7 +74,7 @@ pub fn cache(store: &Store, paths: &BuilderPaths) -> (v1::Usage, Vec<v1::BuildCa
         .filter(|it| !it.shared)
         .map(|it| it.bytes)
         .sum();
-    let usage = v1::Usage {
+    let usage = wire::Usage {
         total: u32::try_from(entries.len()).unwrap_or(u32::MAX),
         active: 0,
         bytes,
@@ -244,8 +244,8 @@ impl BaseImages for NodeImages {
 impl Builds for BuildsService {
     async fn build(
         &self,
-        request: Request<Streaming<successor::BuildInput>>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::BuildProgress, Status>>>, Status> {
+        request: Request<Streaming<wire::BuildInput>>,
+    ) -> Result<Response<BoxStream<'static, Result<wire::BuildProgress, Status>>>, Status> {
         let wording = Wording::of(&request);
         let (metadata, _, mut inputs) = request.into_parts();
         let mut first = inputs.message().await?.unwrap_or_default();
@@ -295,7 +295,7 @@ impl Builds for BuildsService {
                 drop(late_events.send(Event::Warning(warning)).await);
             }
             drop(leased);
-            Ok(WireEvent::Image(v1::Image::from(&Image {
+            Ok(WireEvent::Image(wire::Image::from(&Image {
                 name: String::new(),
                 digest: image.digest,
                 size: image.size,
@@ -307,9 +307,9 @@ impl Builds for BuildsService {
 
     async fn prune(
         &self,
-        request: Request<v1::PruneBuildsRequest>,
-    ) -> Result<Response<v1::PruneBuildsAnswer>, Status> {
-        let v1::PruneBuildsRequest { all, before_ms } = request.into_inner();
+        request: Request<wire::PruneBuildsRequest>,
+    ) -> Result<Response<wire::PruneBuildsAnswer>, Status> {
+        let wire::PruneBuildsRequest { all, before_ms } = request.into_inner();
         let before = before_ms.map(Duration::from_millis);
         let before = before.and_then(|since| SystemTime::UNIX_EPOCH.checked_add(since));
         let (builder, before) = (
@@ -319,7 +319,7 @@ impl Builds for BuildsService {
         let pruned = tokio::task::spawn_blocking(move || builder.prune(all, before)).await;
         let pruned = pruned.map_err(io::Error::other).flatten();
         let reclaimed = pruned.map_err(|error| Status::failed_precondition(error.to_string()))?;
-        Ok(Response::new(v1::PruneBuildsAnswer { reclaimed }))
+        Ok(Response::new(wire::PruneBuildsAnswer { reclaimed }))
     }
 }
 
@@ -327,7 +327,7 @@ impl Builds for BuildsService {
 fn responses(
     events: mpsc::Receiver<Event>,
     result: BoxFuture<'static, Result<WireEvent, Status>>,
-) -> BoxStream<'static, Result<v1::BuildProgress, Status>> {
+) -> BoxStream<'static, Result<wire::BuildProgress, Status>> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
     tokio::spawn(async move {
         let mut sender = sender;
@@ -339,7 +339,7 @@ fn responses(
     let stopping = |_| Status::unavailable("the daemon is shutting down");
     let last = stream::once(async move { receiver.await.map_err(stopping)? });
     let events = ReceiverStream::new(events).map(|event| Ok(wire_event(event)));
-    let progress = |event| v1::BuildProgress { event: Some(event) };
+    let progress = |event| wire::BuildProgress { event: Some(event) };
     events.chain(last).map(move |it| it.map(progress)).boxed()
 }
 
@@ -351,7 +351,7 @@ fn status(error: BuildError) -> Status {
 }
 
 fn options(
-    message: v1::BuildOptions,
+    message: wire::BuildOptions,
     platform: ImagePlatform,
     tags: &[String],
 ) -> Result<Options, String> {
@@ -398,7 +398,7 @@ fn options(
 
 /// Returns the context in the messages. A tar archive that is cut between two files looks complete, so the client says
 /// where it ends.
-fn context(first: successor::BuildInput, rest: Streaming<successor::BuildInput>) -> Context {
+fn context(first: wire::BuildInput, rest: Streaming<wire::BuildInput>) -> Context {
     let inputs = stream::iter([Ok(first)]).chain(rest);
     let chunks = stream::unfold(Some(inputs), |inputs| async move {
         let mut inputs = inputs?;
@@ -418,7 +418,7 @@ fn wire_event(event: Event) -> WireEvent {
             number,
             total,
             instruction,
-        } => WireEvent::Started(v1::BuildStepStarted {
+        } => WireEvent::Started(wire::BuildStepStarted {
             step,
             stage,
             number,
@@ -426,19 +426,19 @@ fn wire_event(event: Event) -> WireEvent {
             instruction,
         }),
         Event::Output { step, text, stderr } => {
-            WireEvent::Output(v1::BuildStepOutput { step, text, stderr })
+            WireEvent::Output(wire::BuildStepOutput { step, text, stderr })
         }
         Event::Exited {
             step,
             command,
             code,
-        } => WireEvent::Exited(v1::BuildStepExited {
+        } => WireEvent::Exited(wire::BuildStepExited {
             step,
             command,
             code,
         }),
         Event::Finished { step, cached } => {
-            WireEvent::Finished(v1::BuildStepFinished { step, cached })
+            WireEvent::Finished(wire::BuildStepFinished { step, cached })
         }
         Event::Warning(text) => WireEvent::Warning(text),
     }

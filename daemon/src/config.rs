@@ -29,7 +29,6 @@ pub(crate) const CGROUP: &str = "skep";
 
 /// [`Config`], which is released and cannot grow, and the newer settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Settings {
     /// The released settings.
     pub config: Config,

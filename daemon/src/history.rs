@@ -10,10 +10,10 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message;
+use skep_proto::channel;
 use skep_proto::node::Role;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::node_history_server::NodeHistory;
-use skep_proto::{channel, message};
+use skep_proto::wire;
+use skep_proto::wire::node_history_server::NodeHistory;
 use skep_worker::ClusterInfo;
 use skep_worker::streams::StreamServer;
 use tokio::sync::watch;
@@ -36,7 +36,7 @@ pub(crate) struct HistoryService {
     audit: AuditLog,
     info: watch::Receiver<ClusterInfo>,
     data_root: Arc<Path>,
-    usage: Arc<Mutex<v2::UsageBuffer>>,
+    usage: Arc<Mutex<wire::UsageBuffer>>,
 }
 
 impl HistoryService {
@@ -61,7 +61,7 @@ impl HistoryService {
         let stored = tokio::fs::read(self.data_root.join(FILE))
             .await
             .unwrap_or_default();
-        *self.usage.lock() = v2::UsageBuffer::decode(Bytes::from(stored)).unwrap_or_default();
+        *self.usage.lock() = wire::UsageBuffer::decode(Bytes::from(stored)).unwrap_or_default();
 
         let mut sampler = Sampler::default();
         for count in 1.. {
@@ -118,19 +118,22 @@ fn now() -> Duration {
 impl NodeHistory for HistoryService {
     async fn read_audit_log(
         &self,
-        request: Request<v2::AuditQuery>,
-    ) -> Result<Response<v2::AuditPage>, Status> {
+        request: Request<wire::AuditQuery>,
+    ) -> Result<Response<wire::AuditPage>, Status> {
         self.admit(&request)?;
         let entries = self.audit.read(request.into_inner()).await;
         let entries = entries
             .map_err(|error| Status::internal(format!("cannot read its audit log: {error}")))?;
-        Ok(Response::new(message!(v2::AuditPage { entries })))
+        Ok(Response::new(wire::AuditPage {
+            entries,
+            ..Default::default()
+        }))
     }
 
     async fn read_usage(
         &self,
-        request: Request<v2::UsageQuery>,
-    ) -> Result<Response<v2::UsageHistory>, Status> {
+        request: Request<wire::UsageQuery>,
+    ) -> Result<Response<wire::UsageHistory>, Status> {
         self.admit(&request)?;
         let query = request.into_inner();
         let mut history = buffer::read(&self.usage.lock(), &query);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_image::StoredImage;
 use skep_image::registry::{Pushed, Reference, UploadState, Uploads};
 use skep_proto::image::{Digest, RegistryAuth, familiar};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -13,12 +13,12 @@ use super::images::TICK;
 use super::node::Node;
 use super::registry_errors::{Operation, Wording};
 
-type Sender = mpsc::Sender<Result<v1::PushProgress, Status>>;
+type Sender = mpsc::Sender<Result<wire::PushProgress, Status>>;
 
 /// Starts a push, which stops if the client disconnects.
 pub(crate) fn start(
     node: Arc<Node>,
-    request: v1::PushRequest,
+    request: wire::PushRequest,
     wording: Wording,
     sender: Sender,
 ) -> Result<(), Status> {
@@ -41,7 +41,7 @@ pub(crate) fn start(
                 let pushed = push(&node, &name, image, &target, auth.as_ref(), &sender).await;
                 pushed.map_err(|error| wording.status(Operation::Push, &error))?;
             }
-            Ok::<_, Status>(v1::PushProgress {
+            Ok::<_, Status>(wire::PushProgress {
                 complete: true,
                 ..Default::default()
             })
@@ -115,7 +115,7 @@ async fn push(
         let ended = ended.transpose()?;
         let now = progress.layers();
         if let Some(permit) = permit.filter(|_| ended.is_some() || now != shown) {
-            permit.send(Ok(v1::PushProgress {
+            permit.send(Ok(wire::PushProgress {
                 layers: now
                     .iter()
                     .filter(|it| !shown.contains(*it))
@@ -132,7 +132,7 @@ async fn push(
     }
 }
 
-fn pushed(target: &Reference, pushed: Pushed, about_name: Option<String>) -> v1::PushedTag {
+fn pushed(target: &Reference, pushed: Pushed, about_name: Option<String>) -> wire::PushedTag {
     let warning = pushed.without_index.then(|| {
         format!(
             "tag {} has only this node's platform, and so another digest: the image's other platforms are neither on \
@@ -140,7 +140,7 @@ fn pushed(target: &Reference, pushed: Pushed, about_name: Option<String>) -> v1:
             target.tag
         )
     });
-    v1::PushedTag {
+    wire::PushedTag {
         tag: target.tag.clone(),
         digest: pushed.digest.0.to_vec(),
         size: pushed.size,
@@ -148,16 +148,16 @@ fn pushed(target: &Reference, pushed: Pushed, about_name: Option<String>) -> v1:
     }
 }
 
-fn layer((digest, size, state): &(Digest, u64, UploadState)) -> v1::UploadProgress {
+fn layer((digest, size, state): &(Digest, u64, UploadState)) -> wire::UploadProgress {
     let (phase, sent, source) = match state {
-        UploadState::Waiting => (v1::UploadPhase::Waiting, 0, ""),
-        UploadState::Uploading(sent) => (v1::UploadPhase::Uploading, *sent, ""),
-        UploadState::Retrying => (v1::UploadPhase::Retrying, 0, ""),
-        UploadState::Uploaded => (v1::UploadPhase::Uploaded, *size, ""),
-        UploadState::Present => (v1::UploadPhase::Present, *size, ""),
-        UploadState::Mounted(source) => (v1::UploadPhase::Mounted, *size, source.as_str()),
+        UploadState::Waiting => (wire::UploadPhase::Waiting, 0, ""),
+        UploadState::Uploading(sent) => (wire::UploadPhase::Uploading, *sent, ""),
+        UploadState::Retrying => (wire::UploadPhase::Retrying, 0, ""),
+        UploadState::Uploaded => (wire::UploadPhase::Uploaded, *size, ""),
+        UploadState::Present => (wire::UploadPhase::Present, *size, ""),
+        UploadState::Mounted(source) => (wire::UploadPhase::Mounted, *size, source.as_str()),
     };
-    v1::UploadProgress {
+    wire::UploadProgress {
         digest: digest.0.to_vec(),
         size: *size,
         sent,

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::Stream;
 use skep_image::{ImagePlatform, LayerState, Progress};
 use skep_proto::image::{Digest, RegistryAuth};
-use skep_proto::wire::successor::images_server::Images;
-use skep_proto::wire::successor::{self, Warnings};
-use skep_proto::wire::v1;
+use skep_proto::wire;
+use skep_proto::wire::images_server::Images;
+use skep_proto::wire::{self, Warnings};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -42,21 +42,22 @@ fn refused(error: &anyhow::Error) -> Status {
     Status::failed_precondition(format!("{error:#}"))
 }
 
-fn removed(gone: ImageRemoval) -> successor::RemoveImageAnswer {
-    skep_proto::message!(successor::RemoveImageAnswer {
+fn removed(gone: ImageRemoval) -> wire::RemoveImageAnswer {
+    wire::RemoveImageAnswer {
         untagged: gone.untagged,
         deleted: gone.deleted.map(|digest| digest.0.to_vec()),
         reclaimed: gone.reclaimed,
         warnings: Vec::from_iter(gone.warning),
-    })
+        ..Default::default()
+    }
 }
 
 #[tonic::async_trait]
 impl Images for ImagesService {
     async fn pull(
         &self,
-        request: Request<v1::PullRequest>,
-    ) -> RpcResult<ResponseStream<v1::PullProgress>> {
+        request: Request<wire::PullRequest>,
+    ) -> RpcResult<ResponseStream<wire::PullProgress>> {
         let wording = Wording::of(&request);
         let message = request.into_inner();
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
@@ -77,8 +78,8 @@ impl Images for ImagesService {
 
     async fn push(
         &self,
-        request: Request<v1::PushRequest>,
-    ) -> RpcResult<ResponseStream<v1::PushProgress>> {
+        request: Request<wire::PushRequest>,
+    ) -> RpcResult<ResponseStream<wire::PushProgress>> {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let wording = Wording::of(&request);
         super::image_push::start(self.node.clone(), request.into_inner(), wording, sender)?;
@@ -87,14 +88,14 @@ impl Images for ImagesService {
 
     async fn list(
         &self,
-        _: Request<v1::ListNodeImagesRequest>,
-    ) -> RpcResult<successor::ListNodeImagesAnswer> {
+        _: Request<wire::ListNodeImagesRequest>,
+    ) -> RpcResult<wire::ListNodeImagesAnswer> {
         let images = self
             .node
             .all_images()
             .await
             .map_err(|error| refused(&error))?;
-        let images = images.into_iter().map(|image| v1::NodeImage {
+        let images = images.into_iter().map(|image| wire::NodeImage {
             digest: image.digest.0.to_vec(),
             names: image.names,
             size: image.size,
@@ -104,54 +105,58 @@ impl Images for ImagesService {
             platform: image.platform.map(|it| it.to_string()).unwrap_or_default(),
             pushed: image.pushed.map(|it| it.0.to_vec()),
         });
-        let response = skep_proto::message!(successor::ListNodeImagesAnswer {
-            images: images.collect()
-        });
+        let response = wire::ListNodeImagesAnswer {
+            images: images.collect(),
+            ..Default::default()
+        };
         Ok(response.with_warnings(self.node.image_damage().await))
     }
 
     async fn inspect(
         &self,
-        request: Request<v1::ImageRequest>,
-    ) -> RpcResult<v1::InspectImageAnswer> {
+        request: Request<wire::ImageRequest>,
+    ) -> RpcResult<wire::InspectImageAnswer> {
         let reference = request.into_inner().reference;
         let json = self.node.inspect_image(&reference).await;
         let json = json.map_err(|error| refused(&error))?;
-        Ok(Response::new(v1::InspectImageAnswer { json }))
+        Ok(Response::new(wire::InspectImageAnswer { json }))
     }
 
-    async fn history(&self, request: Request<v1::ImageRequest>) -> RpcResult<v1::HistoryAnswer> {
+    async fn history(
+        &self,
+        request: Request<wire::ImageRequest>,
+    ) -> RpcResult<wire::HistoryAnswer> {
         let reference = request.into_inner().reference;
         let steps = self.node.image_history(&reference).await;
         let steps = steps.map_err(|error| refused(&error))?.into_iter();
-        let steps = steps.map(|step| v1::HistoryStep {
+        let steps = steps.map(|step| wire::HistoryStep {
             created: step.created,
             created_by: step.created_by,
             comment: step.comment,
             size: step.size,
         });
-        Ok(Response::new(v1::HistoryAnswer {
+        Ok(Response::new(wire::HistoryAnswer {
             steps: steps.collect(),
         }))
     }
 
     async fn tag(
         &self,
-        request: Request<v1::TagImageRequest>,
-    ) -> RpcResult<successor::TagImageAnswer> {
+        request: Request<wire::TagImageRequest>,
+    ) -> RpcResult<wire::TagImageAnswer> {
         let message = request.into_inner();
         let tagged = self
             .node
             .tag_image(&message.reference, &[message.name])
             .await;
         let warnings = tagged.map_err(|error| refused(&error))?;
-        Ok(successor::TagImageAnswer::default().with_warnings(warnings))
+        Ok(wire::TagImageAnswer::default().with_warnings(warnings))
     }
 
     async fn remove(
         &self,
-        request: Request<v1::RemoveImageRequest>,
-    ) -> RpcResult<successor::RemoveImageAnswer> {
+        request: Request<wire::RemoveImageRequest>,
+    ) -> RpcResult<wire::RemoveImageAnswer> {
         let message = request.into_inner();
         let gone = self
             .node
@@ -163,9 +168,9 @@ impl Images for ImagesService {
 
     async fn prune(
         &self,
-        request: Request<v1::PruneImagesRequest>,
-    ) -> RpcResult<successor::PruneImagesAnswer> {
-        let v1::PruneImagesRequest {
+        request: Request<wire::PruneImagesRequest>,
+    ) -> RpcResult<wire::PruneImagesAnswer> {
+        let wire::PruneImagesRequest {
             all,
             before_ms,
             only,
@@ -176,22 +181,23 @@ impl Images for ImagesService {
         };
         let pruned = self.node.prune_images(all, before_ms, &is_selected).await;
         let pruned = pruned.map_err(|error| refused(&error))?;
-        let response = skep_proto::message!(successor::PruneImagesAnswer {
+        let response = wire::PruneImagesAnswer {
             removed: pruned.removals.into_iter().map(removed).collect(),
             reclaimed: pruned.reclaimed,
             warnings: Vec::from_iter(pruned.warning),
-        });
+            ..Default::default()
+        };
         Ok(Response::new(response))
     }
 
-    async fn disk_use(&self, _: Request<v1::DiskUseRequest>) -> RpcResult<v1::DiskUseAnswer> {
+    async fn disk_use(&self, _: Request<wire::DiskUseRequest>) -> RpcResult<wire::DiskUseAnswer> {
         let used = self
             .node
             .disk_use()
             .await
             .map_err(|error| refused(&error))?;
         let count = |number: usize| u64::try_from(number).unwrap_or(u64::MAX);
-        Ok(Response::new(v1::DiskUseAnswer {
+        Ok(Response::new(wire::DiskUseAnswer {
             images: count(used.images),
             active: count(used.active),
             bytes: used.bytes,
@@ -201,9 +207,9 @@ impl Images for ImagesService {
 
     async fn save(
         &self,
-        request: Request<v1::SaveImagesRequest>,
-    ) -> RpcResult<ResponseStream<v1::ArchiveChunk>> {
-        let v1::SaveImagesRequest {
+        request: Request<wire::SaveImagesRequest>,
+    ) -> RpcResult<ResponseStream<wire::ArchiveChunk>> {
+        let wire::SaveImagesRequest {
             references,
             platform,
         } = request.into_inner();
@@ -215,7 +221,7 @@ impl Images for ImagesService {
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let store = self.node.store().clone();
         tokio::task::spawn_blocking(move || {
-            let wrap = |bytes: Vec<u8>| v1::ArchiveChunk {
+            let wrap = |bytes: Vec<u8>| wire::ArchiveChunk {
                 bytes: bytes.into(),
             };
             let mut writer = chunks::writer(sender.clone(), wrap);
@@ -228,13 +234,13 @@ impl Images for ImagesService {
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
-    async fn login(&self, request: Request<v1::LoginRequest>) -> RpcResult<v1::LoginAnswer> {
+    async fn login(&self, request: Request<wire::LoginRequest>) -> RpcResult<wire::LoginAnswer> {
         let wording = Wording::of(&request);
         let message = request.into_inner();
         let auth = message.auth.map(RegistryAuth::from).unwrap_or_default();
         let logged = self.node.log_in(&message.registry, &auth).await;
         let logged = logged.map_err(|error| wording.status(Operation::Login, &error))?;
-        Ok(Response::new(v1::LoginAnswer {
+        Ok(Response::new(wire::LoginAnswer {
             identity_token: logged.identity_token.unwrap_or_default(),
         }))
     }
@@ -246,7 +252,7 @@ async fn pull(
     node: &Node,
     request: Pull<'_>,
     wording: Wording,
-    sender: mpsc::Sender<Result<v1::PullProgress, Status>>,
+    sender: mpsc::Sender<Result<wire::PullProgress, Status>>,
 ) {
     let operation = Operation::Pull(request.name);
     let (progress, mut shown) = (Progress::default(), Vec::new());
@@ -259,13 +265,13 @@ async fn pull(
         };
         let now = progress.layers();
         let news: Vec<_> = now.iter().filter(|layer| !shown.contains(*layer)).collect();
-        let layers: Vec<v1::LayerProgress> = news.into_iter().map(layer).collect();
+        let layers: Vec<wire::LayerProgress> = news.into_iter().map(layer).collect();
         shown = now;
         match ended {
             Some(ended) => break ended.map(|pulled| (pulled, layers)),
             None if layers.is_empty() => {}
             None => {
-                let news = v1::PullProgress {
+                let news = wire::PullProgress {
                     layers,
                     ..Default::default()
                 };
@@ -274,24 +280,24 @@ async fn pull(
             }
         }
     };
-    let last = ended.map(|(pulled, layers)| v1::PullProgress {
+    let last = ended.map(|(pulled, layers)| wire::PullProgress {
         layers,
-        image: Some(v1::Image::from(&pulled.image)),
+        image: Some(wire::Image::from(&pulled.image)),
         present: pulled.present,
     });
     let last = last.map_err(|error| wording.status(operation, &error));
     drop(sender.send(last).await);
 }
 
-fn layer((digest, size, state): &(Digest, u64, LayerState)) -> v1::LayerProgress {
+fn layer((digest, size, state): &(Digest, u64, LayerState)) -> wire::LayerProgress {
     let (phase, fetched) = match state {
-        LayerState::Waiting => (v1::LayerPhase::Waiting, 0),
-        LayerState::Fetching(fetched) => (v1::LayerPhase::Fetching, *fetched),
-        LayerState::Unpacking => (v1::LayerPhase::Unpacking, *size),
-        LayerState::Done => (v1::LayerPhase::Done, *size),
-        LayerState::Present => (v1::LayerPhase::Present, *size),
+        LayerState::Waiting => (wire::LayerPhase::Waiting, 0),
+        LayerState::Fetching(fetched) => (wire::LayerPhase::Fetching, *fetched),
+        LayerState::Unpacking => (wire::LayerPhase::Unpacking, *size),
+        LayerState::Done => (wire::LayerPhase::Done, *size),
+        LayerState::Present => (wire::LayerPhase::Present, *size),
     };
-    v1::LayerProgress {
+    wire::LayerProgress {
         digest: digest.0.to_vec(),
         size: *size,
         fetched,

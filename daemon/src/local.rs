@@ -9,9 +9,9 @@ use skep_manager::api;
 use skep_proto::image::Image;
 use skep_proto::node::Availability;
 use skep_proto::unlock::UnlockKey;
-use skep_proto::wire::successor::local_server::Local;
-use skep_proto::wire::successor::{self, Warnings};
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::local_server::Local;
+use skep_proto::wire::{self, Warnings};
+use skep_proto::wire::{self, WireError, WireId};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -54,27 +54,27 @@ fn malformed(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn address(message: Option<v1::Address>, field: &str) -> Result<Option<SocketAddr>, Status> {
+fn address(message: Option<wire::Address>, field: &str) -> Result<Option<SocketAddr>, Status> {
     wire::optional(message, field).map_err(malformed)
 }
 
 fn availability(message: i32) -> Result<Availability, Status> {
-    wire::enumeration::<v1::Availability, _>(message, "availability").map_err(malformed)
+    wire::enumeration::<wire::Availability, _>(message, "availability").map_err(malformed)
 }
 
 #[tonic::async_trait]
 impl Local for LocalService {
     async fn status(
         &self,
-        _: Request<v1::StatusRequest>,
-    ) -> Result<Response<v1::StatusAnswer>, Status> {
+        _: Request<wire::StatusRequest>,
+    ) -> Result<Response<wire::StatusAnswer>, Status> {
         Ok(Response::new(self.node.status().await))
     }
 
     async fn describe(
         &self,
-        _: Request<v1::DescribeRequest>,
-    ) -> Result<Response<successor::DescribeAnswer>, Status> {
+        _: Request<wire::DescribeRequest>,
+    ) -> Result<Response<wire::DescribeAnswer>, Status> {
         let described = self.node.describe().await;
         let described = described.map_err(|error| refused(&error))?;
         Ok(described.with_warnings(self.node.damage().await))
@@ -82,16 +82,16 @@ impl Local for LocalService {
 
     async fn stored(
         &self,
-        _: Request<v1::StoredRequest>,
-    ) -> Result<Response<v1::StoredAnswer>, Status> {
+        _: Request<wire::StoredRequest>,
+    ) -> Result<Response<wire::StoredAnswer>, Status> {
         let stored = self.node.stored().await;
         Ok(Response::new(stored.map_err(|error| refused(&error))?))
     }
 
     async fn init(
         &self,
-        request: Request<v1::InitRequest>,
-    ) -> Result<Response<v1::InitAnswer>, Status> {
+        request: Request<wire::InitRequest>,
+    ) -> Result<Response<wire::InitAnswer>, Status> {
         let message = request.into_inner();
         let advertise = address(message.advertise, "advertise")?;
         let node = self.node.clone();
@@ -122,16 +122,16 @@ impl Local for LocalService {
 
     async fn backup(
         &self,
-        _: Request<v1::BackupRequest>,
-    ) -> Result<Response<BoxStream<v1::BackupChunk>>, Status> {
+        _: Request<wire::BackupRequest>,
+    ) -> Result<Response<BoxStream<wire::BackupChunk>>, Status> {
         let backup = self.node.backup().await.map_err(|error| refused(&error))?;
         Ok(Response::new(Box::pin(backup_stream::chunks(backup))))
     }
 
     async fn restore(
         &self,
-        request: Request<Streaming<v1::RestoreChunk>>,
-    ) -> Result<Response<v1::InitAnswer>, Status> {
+        request: Request<Streaming<wire::RestoreChunk>>,
+    ) -> Result<Response<wire::InitAnswer>, Status> {
         let mut chunks = request.into_inner();
         let first = chunks.message().await?;
         let mut first =
@@ -147,8 +147,8 @@ impl Local for LocalService {
 
     async fn join(
         &self,
-        request: Request<v1::JoinClusterRequest>,
-    ) -> Result<Response<v1::JoinClusterAnswer>, Status> {
+        request: Request<wire::JoinClusterRequest>,
+    ) -> Result<Response<wire::JoinClusterAnswer>, Status> {
         let message = request.into_inner();
         let managers = wire::list(message.managers, "managers").map_err(malformed)?;
         let advertise = address(message.advertise, "advertise")?;
@@ -164,47 +164,47 @@ impl Local for LocalService {
             Ok(joined)
         });
         let joined = joined.await?;
-        Ok(Response::new(v1::JoinClusterAnswer {
+        Ok(Response::new(wire::JoinClusterAnswer {
             node: joined.node.to_bytes(),
             cluster: joined.cluster.to_bytes(),
-            role: v1::Role::from(joined.role).into(),
+            role: wire::Role::from(joined.role).into(),
         }))
     }
 
     async fn set_data_path(
         &self,
-        request: Request<v1::SetDataPathRequest>,
-    ) -> Result<Response<v1::SetDataPathAnswer>, Status> {
+        request: Request<wire::SetDataPathRequest>,
+    ) -> Result<Response<wire::SetDataPathAnswer>, Status> {
         let address = wire::address(&request.into_inner().address, "address").map_err(malformed)?;
         let node = self.node.clone();
         run_to_completion(async move { node.set_data_path(address).await }).await?;
-        Ok(Response::new(v1::SetDataPathAnswer {}))
+        Ok(Response::new(wire::SetDataPathAnswer {}))
     }
 
     async fn leave(
         &self,
-        request: Request<v1::LeaveRequest>,
-    ) -> Result<Response<v1::LeaveAnswer>, Status> {
+        request: Request<wire::LeaveRequest>,
+    ) -> Result<Response<wire::LeaveAnswer>, Status> {
         let (node, force) = (self.node.clone(), request.into_inner().force);
         run_to_completion(async move { node.leave(force).await }).await?;
-        Ok(Response::new(v1::LeaveAnswer {}))
+        Ok(Response::new(wire::LeaveAnswer {}))
     }
 
     async fn unlock(
         &self,
-        request: Request<v1::UnlockRequest>,
-    ) -> Result<Response<v1::UnlockAnswer>, Status> {
+        request: Request<wire::UnlockRequest>,
+    ) -> Result<Response<wire::UnlockAnswer>, Status> {
         let key: Result<UnlockKey, _> = request.into_inner().key.parse();
         let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let node = self.node.clone();
         run_to_completion(async move { node.unlock(key).await }).await?;
-        Ok(Response::new(v1::UnlockAnswer {}))
+        Ok(Response::new(wire::UnlockAnswer {}))
     }
 
     async fn load_image(
         &self,
-        request: Request<Streaming<v1::ImageChunk>>,
-    ) -> Result<Response<successor::LoadImageAnswer>, Status> {
+        request: Request<Streaming<wire::ImageChunk>>,
+    ) -> Result<Response<wire::LoadImageAnswer>, Status> {
         let (reader, ..) = reader(request.into_inner()).await?;
         let StoredImages { images, warnings } = self
             .node
@@ -216,8 +216,8 @@ impl Local for LocalService {
 
     async fn import_image(
         &self,
-        request: Request<Streaming<v1::ImageChunk>>,
-    ) -> Result<Response<successor::LoadImageAnswer>, Status> {
+        request: Request<Streaming<wire::ImageChunk>>,
+    ) -> Result<Response<wire::LoadImageAnswer>, Status> {
         let mut note = skep_image::ImportNote::default();
         // Without a time, `skep image import` gives the same archive the same digest.
         if skep_proto::engine_api::is_caller(&request) {
@@ -248,39 +248,40 @@ impl Local for LocalService {
 
     async fn list_local_images(
         &self,
-        _: Request<v1::ListLocalImagesRequest>,
-    ) -> Result<Response<v1::ListLocalImagesAnswer>, Status> {
+        _: Request<wire::ListLocalImagesRequest>,
+    ) -> Result<Response<wire::ListLocalImagesAnswer>, Status> {
         let images = self
             .node
             .local_images()
             .iter()
-            .map(v1::Image::from)
+            .map(wire::Image::from)
             .collect();
-        Ok(Response::new(v1::ListLocalImagesAnswer { images }))
+        Ok(Response::new(wire::ListLocalImagesAnswer { images }))
     }
 }
 
-fn initialized(made: InitOutcome) -> v1::InitAnswer {
-    v1::InitAnswer {
+fn initialized(made: InitOutcome) -> wire::InitAnswer {
+    wire::InitAnswer {
         node: made.node.to_bytes(),
         cluster: made.cluster.to_bytes(),
         worker_token: made.worker_token,
         manager_token: made.manager_token,
-        advertise: Some(v1::Address::from(made.advertise)),
+        advertise: Some(wire::Address::from(made.advertise)),
         unlock_key: made.unlock.map_or_else(String::new, |key| key.to_string()),
     }
 }
 
-fn answer(images: &[Image]) -> successor::LoadImageAnswer {
-    skep_proto::message!(successor::LoadImageAnswer {
-        images: images.iter().map(v1::Image::from).collect(),
-    })
+fn answer(images: &[Image]) -> wire::LoadImageAnswer {
+    wire::LoadImageAnswer {
+        images: images.iter().map(wire::Image::from).collect(),
+        ..Default::default()
+    }
 }
 
 /// Returns the chunks as a reader for a blocking thread, and the image's name and settings from the first chunk.
 async fn reader(
-    mut rest: Streaming<v1::ImageChunk>,
-) -> Result<(chunks::Reader, String, v1::ImportSettings), Status> {
+    mut rest: Streaming<wire::ImageChunk>,
+) -> Result<(chunks::Reader, String, wire::ImportSettings), Status> {
     let mut first = chunks::first(&mut rest).await?;
     let (name, settings) = (std::mem::take(&mut first.name), first.settings.take());
     let reader = chunks::reader(first, rest, |it| (it.bytes, it.failure));

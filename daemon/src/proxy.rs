@@ -10,11 +10,11 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::node_proxy_server::NodeProxy;
-use skep_proto::{channel, message};
+use skep_proto::wire;
+use skep_proto::wire::node_proxy_server::NodeProxy;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -32,7 +32,10 @@ fn socket(exec_root: &Path) -> PathBuf {
 
 /// Returns the proxy's metrics, if it runs.
 pub(crate) async fn metrics(exec_root: &Path) -> Option<String> {
-    let command = message!(v2::ProxyCommand { metrics: true });
+    let command = wire::ProxyCommand {
+        metrics: true,
+        ..Default::default()
+    };
     Some(
         skep_proxy::call(&socket(exec_root), &command)
             .await
@@ -61,7 +64,7 @@ struct Supervisor {
     exec_root: PathBuf,
     /// The incarnation and log index of the newest request.
     generation: (u64, u64),
-    table: Option<v2::ProxyTable>,
+    table: Option<wire::ProxyTable>,
     /// When and why the proxy last failed to start with this table.
     failure: Option<(Instant, String)>,
     is_closed: bool,
@@ -88,7 +91,7 @@ impl ProxyService {
             let is_removed = is_removed();
             supervisor.table.take_if(|_| is_removed);
             if (is_removed || supervisor.table.is_some())
-                && let Err(error) = supervisor.converge(v2::ProxyCommand::default()).await
+                && let Err(error) = supervisor.converge(wire::ProxyCommand::default()).await
             {
                 tracing::warn!(%error, "the proxy does not respond");
             }
@@ -99,7 +102,7 @@ impl ProxyService {
     pub async fn close(&self) {
         let mut supervisor = self.supervisor.lock().await;
         (supervisor.table, supervisor.is_closed) = (None, true);
-        if let Err(error) = supervisor.converge(v2::ProxyCommand::default()).await {
+        if let Err(error) = supervisor.converge(wire::ProxyCommand::default()).await {
             tracing::warn!(%error, "cannot stop the proxy");
         }
     }
@@ -109,8 +112,8 @@ impl ProxyService {
 impl NodeProxy for ProxyService {
     async fn sync_proxy(
         &self,
-        request: Request<v2::SyncProxyRequest>,
-    ) -> Result<Response<v2::ProxyStatus>, Status> {
+        request: Request<wire::SyncProxyRequest>,
+    ) -> Result<Response<wire::ProxyStatus>, Status> {
         channel::required(&request, Role::Manager)?;
         let request = request.into_inner();
         let mut supervisor = self.supervisor.clone().lock_owned().await;
@@ -123,11 +126,12 @@ impl NodeProxy for ProxyService {
         }
         supervisor.update(request.table.clone())?;
         supervisor.generation = generation;
-        let command = message!(v2::ProxyCommand {
+        let command = wire::ProxyCommand {
             table: request.table,
             sampled: request.sampled,
             probe: true,
-        });
+            ..Default::default()
+        };
         // The leader may give up while a proxy starts. Its next call would then start a second, and report the port as taken.
         let status = tokio::spawn(async move { supervisor.converge(command).await });
         status
@@ -139,8 +143,8 @@ impl NodeProxy for ProxyService {
 
     async fn read_access_log(
         &self,
-        request: Request<v2::AccessLogQuery>,
-    ) -> Result<Response<v2::AccessLogPage>, Status> {
+        request: Request<wire::AccessLogQuery>,
+    ) -> Result<Response<wire::AccessLogPage>, Status> {
         channel::required(&request, Role::Manager)?;
         let socket = socket(&self.supervisor.lock().await.exec_root);
         let page = access_log::read(&socket, request.into_inner()).await;
@@ -150,7 +154,7 @@ impl NodeProxy for ProxyService {
 }
 
 impl Supervisor {
-    fn update(&mut self, mut change: Option<v2::ProxyTable>) -> Result<(), Status> {
+    fn update(&mut self, mut change: Option<wire::ProxyTable>) -> Result<(), Status> {
         if change.as_ref().is_none_or(|it| it.base != it.version) {
             self.failure = None;
         }
@@ -184,11 +188,14 @@ impl Supervisor {
     }
 
     /// Sends a command, and then does whatever else the proxy needs to serve the table.
-    async fn converge(&mut self, mut command: v2::ProxyCommand) -> io::Result<v2::ProxyStatus> {
+    async fn converge(&mut self, mut command: wire::ProxyCommand) -> io::Result<wire::ProxyStatus> {
         self.follow_log_settings();
         let (socket, stop) = (
             socket(&self.exec_root),
-            message!(v2::ProxyCommand { stop: true }),
+            wire::ProxyCommand {
+                stop: true,
+                ..Default::default()
+            },
         );
         let Some(table) = &self.table else {
             return Ok(skep_proxy::call(&socket, &stop).await?.unwrap_or_default());
@@ -211,9 +218,10 @@ impl Supervisor {
                 self.failure = error.map(|it| (Instant::now(), it.to_string()));
             }
             if let Some((_, error)) = &self.failure {
-                return Ok(message!(v2::ProxyStatus {
-                    error: error.clone()
-                }));
+                return Ok(wire::ProxyStatus {
+                    error: error.clone(),
+                    ..Default::default()
+                });
             }
         } else if status.version == table.version {
             return Ok(status);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_proto::wire::successor::volumes_server::Volumes as VolumesRpc;
-use skep_proto::wire::successor::{self, Warnings};
-use skep_proto::wire::v1;
-use skep_proto::{message, volume_plugin};
+use skep_proto::volume_plugin;
+use skep_proto::wire;
+use skep_proto::wire::volumes_server::Volumes as VolumesRpc;
+use skep_proto::wire::{self, Warnings};
 use skep_worker::volumes::{Volume, VolumeError, Volumes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -50,10 +50,10 @@ fn refused(error: VolumeError) -> Status {
     }
 }
 
-fn shown(volume: Volume) -> successor::Volume {
+fn shown(volume: Volume) -> wire::Volume {
     // The labels stay for older clients.
     let (driver, scope) = volume_plugin::take_driver(&mut volume.labels.clone());
-    message!(successor::Volume {
+    wire::Volume {
         name: volume.name,
         path: volume.path.to_string_lossy().into_owned(),
         options: volume.options,
@@ -65,16 +65,17 @@ fn shown(volume: Volume) -> successor::Volume {
         node: skep_worker::resources::hostname(),
         driver,
         scope: scope.as_str().to_owned(),
-    })
+        ..Default::default()
+    }
 }
 
 #[tonic::async_trait]
 impl VolumesRpc for VolumesService {
     async fn create_volume(
         &self,
-        request: Request<successor::CreateVolumeRequest>,
-    ) -> Result<Response<successor::Volume>, Status> {
-        let successor::CreateVolumeRequest {
+        request: Request<wire::CreateVolumeRequest>,
+    ) -> Result<Response<wire::Volume>, Status> {
+        let wire::CreateVolumeRequest {
             name,
             options,
             mut labels,
@@ -93,18 +94,22 @@ impl VolumesRpc for VolumesService {
 
     async fn list_volumes(
         &self,
-        _: Request<v1::ListVolumesRequest>,
-    ) -> Result<Response<successor::ListVolumesAnswer>, Status> {
+        _: Request<wire::ListVolumesRequest>,
+    ) -> Result<Response<wire::ListVolumesAnswer>, Status> {
         let (mut volumes, damage) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
         self.node.add_slot_users(&mut volumes).await;
         let volumes = volumes.into_iter().map(shown).collect();
-        Ok(message!(successor::ListVolumesAnswer { volumes }).with_warnings(damage))
+        Ok(wire::ListVolumesAnswer {
+            volumes,
+            ..Default::default()
+        }
+        .with_warnings(damage))
     }
 
     async fn get_volume(
         &self,
-        request: Request<v1::GetVolumeRequest>,
-    ) -> Result<Response<successor::Volume>, Status> {
+        request: Request<wire::GetVolumeRequest>,
+    ) -> Result<Response<wire::Volume>, Status> {
         let name = request.into_inner().name;
         let found = self
             .on_volumes(move |volumes| volumes.inspect(&name))
@@ -114,30 +119,30 @@ impl VolumesRpc for VolumesService {
 
     async fn remove_volume(
         &self,
-        request: Request<v1::RemoveVolumeRequest>,
-    ) -> Result<Response<v1::RemoveVolumeAnswer>, Status> {
+        request: Request<wire::RemoveVolumeRequest>,
+    ) -> Result<Response<wire::RemoveVolumeAnswer>, Status> {
         let name = request.into_inner().name;
         self.on_volumes(move |volumes| volumes.remove(&name))
             .await?;
         self.node.volume_removed().await;
-        Ok(Response::new(v1::RemoveVolumeAnswer {}))
+        Ok(Response::new(wire::RemoveVolumeAnswer {}))
     }
 
     async fn back_up_volume(
         &self,
-        request: Request<v1::BackUpVolumeRequest>,
-    ) -> Result<Response<BoxStream<v1::VolumeBackupChunk>>, Status> {
+        request: Request<wire::BackUpVolumeRequest>,
+    ) -> Result<Response<BoxStream<wire::VolumeBackupChunk>>, Status> {
         let (name, volumes) = (request.into_inner().name, self.node.volumes().clone());
         let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         tokio::task::spawn_blocking(move || {
-            let wrap = |bytes| v1::VolumeBackupChunk {
+            let wrap = |bytes| wire::VolumeBackupChunk {
                 bytes,
                 summary: None,
             };
             let result = volumes.back_up(&name, &mut chunks::writer(sender.clone(), wrap));
-            let last = result.map(|it| v1::VolumeBackupChunk {
+            let last = result.map(|it| wire::VolumeBackupChunk {
                 bytes: Vec::new(),
-                summary: Some(v1::VolumeBackupSummary {
+                summary: Some(wire::VolumeBackupSummary {
                     users: it.users.into_iter().collect(),
                     changed_files: it.changed_files,
                 }),
@@ -150,8 +155,8 @@ impl VolumesRpc for VolumesService {
 
     async fn restore_volume(
         &self,
-        request: Request<Streaming<v1::VolumeRestoreChunk>>,
-    ) -> Result<Response<v1::RestoreVolumeAnswer>, Status> {
+        request: Request<Streaming<wire::VolumeRestoreChunk>>,
+    ) -> Result<Response<wire::RestoreVolumeAnswer>, Status> {
         let mut rest = request.into_inner();
         let first = chunks::first(&mut rest).await?;
         let name = first.name.clone();
@@ -159,7 +164,7 @@ impl VolumesRpc for VolumesService {
         let restore = move |volumes: &Volumes| volumes.restore(&name, &mut archive);
         let skipped_attributes = self.on_volumes(restore).await?;
         self.node.volumes_changed().await;
-        Ok(Response::new(v1::RestoreVolumeAnswer {
+        Ok(Response::new(wire::RestoreVolumeAnswer {
             skipped_attributes,
         }))
     }

@@ -4,5 +4,5 @@ use tonic::Response;
 
 /// Returns the warnings of a response.
 pub fn of<T>(response: &Response<T>) -> Vec<String> {
-    skep_proto::wire::successor::warnings_in(response.metadata())
+    skep_proto::wire::warnings_in(response.metadata())
 }

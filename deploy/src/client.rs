@@ -10,28 +10,28 @@ use skep_client::transport::Channels;
 use skep_proto::channel::{self, AccessToken, ConnectError, Managers, NoManager};
 use skep_proto::level::Feature;
 use skep_proto::option;
-use skep_proto::wire::successor;
-use skep_proto::wire::v1::bridges_client::BridgesClient;
-use skep_proto::wire::v1::builds_client::BuildsClient;
-use skep_proto::wire::v1::container_files_client::ContainerFilesClient;
-use skep_proto::wire::v1::containers_client::ContainersClient;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::v1::drills_client::DrillsClient;
-use skep_proto::wire::v1::images_client::ImagesClient;
-use skep_proto::wire::v1::local_client::LocalClient;
-use skep_proto::wire::v1::standalone_client::StandaloneClient;
-use skep_proto::wire::v1::streams_client::StreamsClient;
-use skep_proto::wire::v1::tokens_client::TokensClient;
-use skep_proto::wire::v1::volume_moves_client::VolumeMovesClient;
-use skep_proto::wire::v1::volumes_client::VolumesClient;
-use skep_proto::wire::v2::backups_client::BackupsClient;
-use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
-use skep_proto::wire::v2::encryption_client::EncryptionClient;
-use skep_proto::wire::v2::local_backups_client::LocalBackupsClient;
-use skep_proto::wire::v2::monitoring_client::MonitoringClient;
-use skep_proto::wire::v2::notifications_client::NotificationsClient;
-use skep_proto::wire::v2::routing_client::RoutingClient;
-use skep_proto::wire::v2::scheduling_client::SchedulingClient;
+use skep_proto::wire;
+use skep_proto::wire::backups_client::BackupsClient;
+use skep_proto::wire::bridges_client::BridgesClient;
+use skep_proto::wire::builds_client::BuildsClient;
+use skep_proto::wire::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::container_files_client::ContainerFilesClient;
+use skep_proto::wire::containers_client::ContainersClient;
+use skep_proto::wire::control_client::ControlClient;
+use skep_proto::wire::drills_client::DrillsClient;
+use skep_proto::wire::encryption_client::EncryptionClient;
+use skep_proto::wire::images_client::ImagesClient;
+use skep_proto::wire::local_backups_client::LocalBackupsClient;
+use skep_proto::wire::local_client::LocalClient;
+use skep_proto::wire::monitoring_client::MonitoringClient;
+use skep_proto::wire::notifications_client::NotificationsClient;
+use skep_proto::wire::routing_client::RoutingClient;
+use skep_proto::wire::scheduling_client::SchedulingClient;
+use skep_proto::wire::standalone_client::StandaloneClient;
+use skep_proto::wire::streams_client::StreamsClient;
+use skep_proto::wire::tokens_client::TokensClient;
+use skep_proto::wire::volume_moves_client::VolumeMovesClient;
+use skep_proto::wire::volumes_client::VolumesClient;
 use tonic::Code;
 use tonic::transport::Channel;
 
@@ -73,7 +73,6 @@ pub struct Client {
 
 /// A [`Client`], and the clients of the services that are newer than that type.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Connection {
     /// The services up to feature level 6.
     pub client: Client,
@@ -94,13 +93,13 @@ pub struct Connection {
     /// Captures of this node's volumes, and the repository without a cluster.
     pub local_backups: LocalBackupsClient<AuthTransport>,
     /// The daemon itself, with the fields that [`Client::local`] lacks.
-    pub local: successor::local_client::LocalClient<AuthTransport>,
+    pub local: wire::local_client::LocalClient<AuthTransport>,
     /// Likewise for [`Client::images`].
-    pub images: successor::images_client::ImagesClient<AuthTransport>,
+    pub images: wire::images_client::ImagesClient<AuthTransport>,
     /// Likewise for [`Client::volumes`].
-    pub volumes: successor::volumes_client::VolumesClient<AuthTransport>,
+    pub volumes: wire::volumes_client::VolumesClient<AuthTransport>,
     /// Likewise for [`Client::tokens`].
-    pub tokens: successor::tokens_client::TokensClient<AuthTransport>,
+    pub tokens: wire::tokens_client::TokensClient<AuthTransport>,
 }
 
 impl Connection {
@@ -137,10 +136,10 @@ impl Connection {
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             local_backups: LocalBackupsClient::new(on_node.clone())
                 .max_decoding_message_size(skep_proto::backup::MAX_STATE_BYTES),
-            local: successor::local_client::LocalClient::new(on_node.clone()),
-            images: successor::images_client::ImagesClient::new(on_node.clone()),
-            volumes: successor::volumes_client::VolumesClient::new(on_node),
-            tokens: successor::tokens_client::TokensClient::new(authorized.clone()),
+            local: wire::local_client::LocalClient::new(on_node.clone()),
+            images: wire::images_client::ImagesClient::new(on_node.clone()),
+            volumes: wire::volumes_client::VolumesClient::new(on_node),
+            tokens: wire::tokens_client::TokensClient::new(authorized.clone()),
             monitoring: MonitoringClient::new(authorized.clone())
                 .max_decoding_message_size(MAX_RESPONSE_BYTES),
             encryption: EncryptionClient::new(authorized.clone()),

@@ -226,7 +226,7 @@ pub mod in_client {
 }
 
 pub mod in_query {
-    use skep_proto::wire::{v1, v2};
+    use skep_proto::wire;
     use tonic::{Response, Status};
 
     use crate::client::{Client, Connection};
@@ -235,7 +235,7 @@ pub mod in_query {
     pub async fn status(
         connection: &Connection,
         service_statuses: bool,
-    ) -> Result<v2::GetStatusResponse, Status> {
+    ) -> Result<wire::GetStatusResponse, Status> {
         Ok(connection
             .client
             .api()
@@ -246,8 +246,8 @@ pub mod in_query {
     /// Replaced by [`skep_client::Client::list_services`].
     pub async fn service_pages(
         client: &Client,
-        request: v1::ListServicesRequest,
-    ) -> Result<Response<v1::ListServicesAnswer>, Status> {
+        request: wire::ListServicesRequest,
+    ) -> Result<Response<wire::ListServicesAnswer>, Status> {
         Ok(Response::new(
             client.api().once().list_services(request).await?,
         ))
@@ -256,8 +256,8 @@ pub mod in_query {
     /// Replaced by [`skep_client::Client::list_tasks`].
     pub async fn task_pages(
         client: &Client,
-        request: v1::ListTasksRequest,
-    ) -> Result<Response<v1::ListTasksAnswer>, Status> {
+        request: wire::ListTasksRequest,
+    ) -> Result<Response<wire::ListTasksAnswer>, Status> {
         Ok(Response::new(
             client.api().once().list_tasks(request).await?,
         ))

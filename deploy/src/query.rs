@@ -5,7 +5,7 @@ use skep_client::rpc;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::client::Client;
 pub use crate::compat::in_query::*;
@@ -26,7 +26,7 @@ pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
 pub async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
     let response = client
         .api()
-        .list_services(v1::ListServicesRequest::default())
+        .list_services(wire::ListServicesRequest::default())
         .await?;
     let services = response
         .services
@@ -39,15 +39,15 @@ pub async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
 pub async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
     let response = client
         .api()
-        .list_tasks(v1::ListTasksRequest::default())
+        .list_tasks(wire::ListTasksRequest::default())
         .await?;
     let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
     tasks.map(|it| Ok(Task::try_from(it)?)).collect()
 }
 
 /// Fetches a service with its task counts.
-pub async fn service_entry(client: &Client, reference: &str) -> anyhow::Result<v1::ServiceEntry> {
-    let message = v1::GetRequest {
+pub async fn service_entry(client: &Client, reference: &str) -> anyhow::Result<wire::ServiceEntry> {
+    let message = wire::GetRequest {
         reference: reference.to_owned(),
         read: None,
     };
@@ -60,7 +60,7 @@ pub async fn service(client: &Client, reference: &str) -> anyhow::Result<Service
 }
 
 /// Converts the service of an entry from its wire format.
-pub fn service_of(entry: v1::ServiceEntry) -> anyhow::Result<Service> {
+pub fn service_of(entry: wire::ServiceEntry) -> anyhow::Result<Service> {
     let service = entry.service.context("the response has no service")?;
     Ok(Service::try_from(service)?)
 }

@@ -13,11 +13,11 @@ use skep_proto::image::Image;
 use skep_proto::level::ClusterFeature;
 use skep_proto::node::{ManagerStatus, Node, Role};
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::successor::ca_server::CaServer;
-use skep_proto::wire::successor::dispatch_server::DispatchServer;
-use skep_proto::wire::v1::reachability_server::ReachabilityServer;
-use skep_proto::wire::v1::streams_server::StreamsServer;
-use skep_proto::wire::v2::volume_users_server::VolumeUsersServer;
+use skep_proto::wire::ca_server::CaServer;
+use skep_proto::wire::dispatch_server::DispatchServer;
+use skep_proto::wire::reachability_server::ReachabilityServer;
+use skep_proto::wire::streams_server::StreamsServer;
+use skep_proto::wire::volume_users_server::VolumeUsersServer;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -158,7 +158,6 @@ pub struct ManagerStats {
 
 /// The labels of a problem's sample in the metrics.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ProblemLabels {
     /// The name of its kind, such as `crash-loop`.
     pub name: String,

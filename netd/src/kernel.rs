@@ -96,7 +96,6 @@ pub struct Changes {
 
 /// The neighbours that containers have talked to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Contacts {
     /// Notifications were lost.
     pub lost: bool,

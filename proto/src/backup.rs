@@ -80,7 +80,6 @@ pub fn password(content: &[u8]) -> Result<&str, String> {
 pub type Variables = Vec<(String, String)>;
 
 /// The variables for restic.
-#[non_exhaustive]
 pub struct Environment {
     /// As in a stack's env file, but without interpolation.
     pub variables: Variables,
@@ -90,7 +89,6 @@ pub struct Environment {
 
 /// What is wrong with the variables for restic. It quotes no value.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EnvironmentError {
     /// This line is malformed.
     #[error("line {0} is not NAME=VALUE")]

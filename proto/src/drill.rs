@@ -6,8 +6,6 @@
 use std::fmt;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::in_drill::*;
 use crate::ids::{DrillId, NodeId, ServiceId, TaskId};
 use crate::time::{ClusterTime, WallTime};
 

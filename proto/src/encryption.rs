@@ -8,7 +8,6 @@ use crate::ids::{NetworkId, NodeId};
 /// How far a cluster is from cleartext to WireGuard. A node accepts what a node in the stage before or after its own sends,
 /// so the nodes need not change at the same moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum EncryptionStage {
     /// Only the networks with the option `encrypted` use WireGuard.
     #[default]
@@ -50,7 +49,6 @@ impl EncryptionStage {
 
 /// What the leader tells a node about the encryption of all traffic.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct EncryptionPolicy {
     /// The log index at which the setting or the stage last changed; 0 if never.
     pub version: u64,
@@ -62,7 +60,6 @@ pub struct EncryptionPolicy {
 
 /// A node's confirmation of a stage that accepts both.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct EncryptionReport {
     /// The version of the policy that it has applied.
     pub version: u64,

@@ -6,7 +6,6 @@
 use crate::text::without_bom;
 
 /// One variable of a file.
-#[non_exhaustive]
 pub struct Statement<'t, V> {
     /// The line on which it starts, from 1.
     pub line: usize,
@@ -17,7 +16,6 @@ pub struct Statement<'t, V> {
 }
 
 /// A value in Compose's syntax, without its quotes and comment.
-#[non_exhaustive]
 pub struct Value {
     /// The value for a reader that does not interpolate.
     pub text: String,

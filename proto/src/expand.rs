@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use crate::assignment::AssignedTask;
-#[doc(hidden)]
-pub use crate::compat::in_expand::*;
 use crate::file::{Content, FileId, FileKind};
 use crate::ids::{NodeId, ServiceId, TaskId};
 use crate::limits::HOSTNAME_WORK;

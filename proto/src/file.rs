@@ -13,8 +13,6 @@ use crate::ids::{ConfigId, SecretId};
 use crate::spec::TaskSpec;
 use crate::time::WallTime;
 
-#[doc(hidden)]
-pub use crate::compat::in_file::*;
 use std::collections::BTreeMap;
 
 /// Maximum size of a secret: 500 KiB, as in Docker.

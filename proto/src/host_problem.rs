@@ -7,7 +7,6 @@ use std::fmt;
 
 /// A kind of problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum HostProblem {
     /// No container can start, so the node gets no tasks.
     Containers,

@@ -178,7 +178,6 @@ impl fmt::Display for Feature {
 
 /// A feature of level 7 or later.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub enum ClusterFeature {
     /// Managers record which copy of a local volume is current.
     VolumeOwnership,

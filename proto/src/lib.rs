@@ -10,7 +10,6 @@ pub mod backoff;
 pub mod backup;
 pub mod channel;
 pub mod cluster;
-mod compat;
 pub mod constraint;
 pub mod container_id;
 pub mod difference;
@@ -62,5 +61,3 @@ pub mod view;
 pub mod volume_move;
 pub mod volume_plugin;
 pub mod wire;
-#[doc(hidden)]
-pub use crate::compat::in_root::*;

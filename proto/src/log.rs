@@ -7,8 +7,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::compat::in_log::*;
 use crate::spec::LogDriver;
 pub use attributes::{Attributes, LogSubject};
 pub use collector::{Address, Collector, Compression, Format, SyslogFormat, Tls};

@@ -5,8 +5,6 @@ use std::net::Ipv4Addr;
 
 use ipnet::Ipv4Net;
 
-#[doc(hidden)]
-pub use crate::compat::in_network::*;
 use crate::ids::{NetworkId, NodeId};
 use crate::spec::TaskSpec;
 use crate::time::WallTime;

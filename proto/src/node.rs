@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-#[doc(hidden)]
-pub use crate::compat::in_node::*;
 use crate::ids::{NodeId, RaftId};
 use crate::level::{self, Feature};
 use crate::network::NetworkHealth;

@@ -30,7 +30,6 @@ pub const SEPARATOR: &str = ";";
 
 /// A service option.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct ServiceOption {
     /// The service label that holds its value.
     pub label: &'static str,
@@ -217,7 +216,6 @@ impl ServiceOption {
 
 /// What happens to a task when the node with its local volume is lost or drained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum VolumeLoss {
     /// It waits for that node.
     Wait,

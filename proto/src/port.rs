@@ -1,7 +1,5 @@
 //! Parses published ports: `[ADDRESS:][PUBLISHED:]TARGET[/PROTOCOL]`, with ranges. Pure.
 
-#[doc(hidden)]
-pub use crate::compat::in_port::*;
 use std::ops::RangeInclusive;
 
 /// The spellings of the wildcard address.

@@ -40,7 +40,6 @@ const PRIVATE_DOMAINS: [&str; 6] = [
 
 /// The requests that go to a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Route {
     /// In lower case. A leading `*.` stands for one label.
     pub host: String,
@@ -69,7 +68,6 @@ pub struct Route {
 
 /// Where a certificate comes from.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Issuer {
     /// The cluster's ACME directory.
     Acme,

@@ -29,7 +29,6 @@ pub fn service_of(job: &ServiceSpec) -> Option<ServiceId> {
 
 /// The client that a container belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum RunClient {
     /// It reads the output.
     Output,

@@ -5,8 +5,6 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::compat::in_service::*;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::login::Logins;
 use crate::spec::{Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig};

@@ -20,8 +20,6 @@ use crate::ids::NetworkId;
 use crate::level::Feature;
 use crate::resources::{Limits, Resources};
 
-#[doc(hidden)]
-pub use crate::compat::in_spec::*;
 pub use autoscale::Autoscale;
 pub use cgroup::{CgroupChange, CgroupOptions, IoControl, ResourceChange, Swap, cpu_list};
 pub use container::{

@@ -1,7 +1,5 @@
 //! Suggests similar names for a misspelled one. Pure.
 
-#[doc(hidden)]
-pub use crate::compat::in_suggest::*;
 /// Maximum number of suggestions.
 const MAX_SUGGESTIONS: usize = 3;
 /// Names with more characters than this get no suggestions.

@@ -23,7 +23,6 @@ pub const CLOSED_PORTS: &str = "it listens on no published port";
 
 /// The facts about a task that [`TaskStatus`] has no field for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct TaskCondition {
     /// A user has paused its container.
     pub is_paused: bool,

@@ -15,8 +15,6 @@ use crate::ids::TokenId;
 use crate::image::Digest;
 use crate::time::WallTime;
 
-#[doc(hidden)]
-pub use crate::compat::in_token::*;
 pub use pattern::{ImagePattern, PatternError};
 
 /// The default lifetime of a token.

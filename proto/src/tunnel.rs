@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::wire::v2::ForwardChunk;
+use crate::wire::ForwardChunk;
 
 /// Bytes read at a time. Each message costs a wake-up in three processes.
 const CHUNK: usize = 256 << 10;

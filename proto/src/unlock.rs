@@ -8,8 +8,6 @@ use std::str::FromStr;
 
 use crate::channel::{read_base36, write_base36};
 use crate::cluster::Cluster;
-#[doc(hidden)]
-pub use crate::compat::in_unlock::*;
 
 const PREFIX: &str = "SKEPKEY";
 const VERSION: &str = "1";

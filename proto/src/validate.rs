@@ -23,8 +23,6 @@ pub use sizes::{duration, labels, node_description, node_volumes, service_sizes,
 pub use standalone::{container_name, dns_names, standalone};
 pub use token::token;
 
-#[doc(hidden)]
-pub use crate::compat::in_validate::*;
 use crate::expand::{self, TemplateContext};
 use crate::limits;
 use crate::log::LogRetention;

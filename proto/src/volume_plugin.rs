@@ -17,7 +17,6 @@ type Labels = BTreeMap<String, String>;
 
 /// Where the volumes of a driver can be used.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum Scope {
     /// On one node.
     #[default]

@@ -9,7 +9,7 @@ use skep_harness::cluster::Cluster;
 use skep_harness::in_process::request;
 use skep_proto::ids::NetworkId;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::cluster::{self, User, creation, daemon, remove, until_running, user};
 use crate::report::{Line, Times, shown};
@@ -32,7 +32,7 @@ pub async fn measure() -> anyhow::Result<Vec<Line>> {
     let mut user = user(&cluster, NODE).await?;
     let mut spec = builders::network_spec("busy");
     spec.subnet = Some("10.200.0.0/16".parse()?);
-    let message = v1::CreateNetworkRequest {
+    let message = wire::CreateNetworkRequest {
         request: request(),
         spec: Some((&spec).into()),
     };
@@ -194,7 +194,7 @@ async fn large_service(
     replicas: u32,
     status: &str,
 ) -> anyhow::Result<(Vec<Line>, Usage)> {
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: "large".into(),
         read: None,
     };
@@ -247,7 +247,7 @@ async fn large_service(
 /// Describes a task that does not run, preferably one with an error. Empty if all run.
 async fn first_waiting(user: &mut User) -> anyhow::Result<String> {
     let mut waiting = Vec::new();
-    let mut request = v1::ListTasksRequest {
+    let mut request = wire::ListTasksRequest {
         page_size: 500,
         ..Default::default()
     };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use skep_harness::builders;
 use skep_harness::in_process::request;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::task::JoinSet;
 use tonic::Code;
 
@@ -112,7 +112,7 @@ impl Caller for ServiceUpdater {
 impl Caller for User {
     async fn call(&mut self) -> Result<(), tonic::Status> {
         match self
-            .update_service(v1::UpdateServiceRequest::default())
+            .update_service(wire::UpdateServiceRequest::default())
             .await
         {
             Err(status) if status.code() == Code::InvalidArgument => Ok(()),
@@ -142,10 +142,10 @@ impl ServiceUpdater {
         self.count += 1;
         let mut spec = builders::service_spec(&self.name, 0, builders::task_spec());
         spec.labels = BTreeMap::from([("count".to_owned(), self.count.to_string())]);
-        let message = v1::UpdateServiceRequest {
+        let message = wire::UpdateServiceRequest {
             request: request(),
             reference: self.name.clone(),
-            spec: Some(v1::ServiceSpec::from(&spec)),
+            spec: Some(wire::ServiceSpec::from(&spec)),
             ..Default::default()
         };
         self.user.update_service(message).await.map(|_| ())

@@ -11,8 +11,8 @@ use skep_lab::DaemonStatus;
 use skep_proto::channel;
 use skep_proto::ids::NetworkId;
 use skep_proto::spec::TaskSpec;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::control_client::ControlClient;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -102,24 +102,28 @@ pub fn stat(cluster: &Cluster, node: &str, pid: impl Display, field: usize) -> a
 
 /// Makes an overlay.
 pub async fn network(user: &mut User, name: &str) -> anyhow::Result<NetworkId> {
-    let message = v1::CreateNetworkRequest {
+    let message = wire::CreateNetworkRequest {
         request: request(),
-        spec: Some(v1::NetworkSpec::from(&builders::network_spec(name))),
+        spec: Some(wire::NetworkSpec::from(&builders::network_spec(name))),
     };
     let response = user.create_network(message).await?.into_inner();
     Ok(wire::id(&response.id, "id")?)
 }
 
 /// The command that makes a service of the built-in image, on an overlay or on none.
-pub fn creation(name: &str, replicas: u32, network: Option<NetworkId>) -> v1::CreateServiceRequest {
+pub fn creation(
+    name: &str,
+    replicas: u32,
+    network: Option<NetworkId>,
+) -> wire::CreateServiceRequest {
     let task = TaskSpec {
         networks: network.map(builders::on).into_iter().collect(),
         ..builders::task_spec()
     };
     let spec = builders::service_spec(name, replicas, task);
-    v1::CreateServiceRequest {
+    wire::CreateServiceRequest {
         request: request(),
-        spec: Some(v1::ServiceSpec::from(&spec)),
+        spec: Some(wire::ServiceSpec::from(&spec)),
         ..Default::default()
     }
 }
@@ -134,7 +138,7 @@ pub async fn until_running(
     let begin = Instant::now();
     let mut seen = 0;
     while begin.elapsed() < TIMEOUT {
-        let get = v1::GetRequest {
+        let get = wire::GetRequest {
             reference: service.into(),
             read: None,
         };
@@ -149,14 +153,14 @@ pub async fn until_running(
 
 /// Removes a service and waits until nothing of it is left.
 pub async fn remove(user: &mut User, service: &str) -> anyhow::Result<()> {
-    let message = v1::RemoveServiceRequest {
+    let message = wire::RemoveServiceRequest {
         request: request(),
         reference: service.into(),
     };
     user.remove_service(message).await?;
     let begin = Instant::now();
     while begin.elapsed() < TIMEOUT {
-        let left = user.list_tasks(v1::ListTasksRequest::default()).await?;
+        let left = user.list_tasks(wire::ListTasksRequest::default()).await?;
         let left = left.into_inner().tasks;
         if left.iter().all(|task| task.service_name != service) {
             return Ok(());

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use skep_harness::cluster::Cluster;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, creation, network, persist, until_running, user};
 use crate::report::{Line, Times, shown};
@@ -145,7 +145,8 @@ pub struct NodeInfo {
 
 /// All nodes.
 pub async fn nodes(user: &mut User) -> anyhow::Result<Vec<NodeInfo>> {
-    let response = persist(async || user.list_nodes(v1::ListNodesRequest::default()).await).await?;
+    let response =
+        persist(async || user.list_nodes(wire::ListNodesRequest::default()).await).await?;
     let mut seen = Vec::new();
     for entry in response.into_inner().nodes {
         let node = Node::try_from(entry.node.context("a node")?)?;
@@ -174,7 +175,7 @@ pub async fn until_whole(user: &mut User, count: usize) -> anyhow::Result<()> {
 
 /// How many tasks run on which node.
 async fn places(user: &mut User) -> anyhow::Result<BTreeMap<String, u32>> {
-    let message = v1::ListTasksRequest {
+    let message = wire::ListTasksRequest {
         only_live: true,
         ..v1::ListTasksRequest::default()
     };

@@ -7,7 +7,7 @@ use skep_harness::in_process::request;
 use skep_proto::image::BUILT_IN;
 use skep_proto::mount::mount;
 use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::busy::{line, time_update};
 use crate::cluster::{self, User, creation, network, until_running, user};
@@ -91,7 +91,7 @@ async fn create(
             }
             Kind::Volume => drop(cluster.skep_ok(NODE, &format!("volume create {name}"))),
             _ => {
-                let message = v1::CreateServiceRequest {
+                let message = wire::CreateServiceRequest {
                     request: request(),
                     spec: Some((&service(kind, name, number)).into()),
                     ..Default::default()

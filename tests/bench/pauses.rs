@@ -12,7 +12,7 @@ use skep_deploy::drill::Report;
 use skep_harness::cluster::Cluster;
 use skep_proto::ids::TaskId;
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, creation, daemon, network, persist, stat, until_running, user};
 use crate::loss::{NodeInfo, nodes, until_whole};
@@ -225,7 +225,7 @@ fn turns(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 
 /// All containers whose process is there.
 async fn containers(cluster: &Cluster, user: &mut User) -> anyhow::Result<Containers> {
-    let message = v1::ListTasksRequest {
+    let message = wire::ListTasksRequest {
         only_live: true,
         ..v1::ListTasksRequest::default()
     };

@@ -10,7 +10,7 @@ use skep_harness::cluster::Cluster;
 use skep_harness::in_process::{FakeWorker, request};
 use skep_proto::channel::JoinToken;
 use skep_proto::constraint::{Constraint, Key};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, persist, size, until_running, user};
 use crate::loss::nodes;
@@ -228,13 +228,13 @@ async fn joined(
 }
 
 /// Managers are nodes as well, and would run real containers.
-fn creation(name: &str) -> v1::CreateServiceRequest {
+fn creation(name: &str) -> wire::CreateServiceRequest {
     let mut task = builders::task_spec();
     task.constraints = vec![Constraint::equal(Key::Role, "worker")];
     let spec = builders::service_spec(name, REPLICAS, task);
-    v1::CreateServiceRequest {
+    wire::CreateServiceRequest {
         request: request(),
-        spec: Some(v1::ServiceSpec::from(&spec)),
+        spec: Some(wire::ServiceSpec::from(&spec)),
         ..Default::default()
     }
 }

@@ -8,7 +8,7 @@ use skep_harness::cluster::Cluster;
 use skep_harness::in_process::request;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, creation, remove, until_running, user};
 use crate::floor;
@@ -76,10 +76,10 @@ async fn updates(user: &mut User) -> anyhow::Result<Times> {
         task.container.env = vec![format!("NUMBER={number}")];
         let mut spec = builders::service_spec("updated", UPDATED, task);
         spec.update.parallelism = 0;
-        let message = v1::UpdateServiceRequest {
+        let message = wire::UpdateServiceRequest {
             request: request(),
             reference: "updated".into(),
-            spec: Some(v1::ServiceSpec::from(&spec)),
+            spec: Some(wire::ServiceSpec::from(&spec)),
             ..Default::default()
         };
         let begin = Instant::now();
@@ -95,7 +95,7 @@ async fn updates(user: &mut User) -> anyhow::Result<Times> {
 async fn until_new(user: &mut User, env: &[String]) -> anyhow::Result<()> {
     let begin = Instant::now();
     while begin.elapsed() < TIMEOUT {
-        let tasks = user.list_tasks(v1::ListTasksRequest::default()).await?;
+        let tasks = user.list_tasks(wire::ListTasksRequest::default()).await?;
         let mut new = 0;
         for entry in tasks.into_inner().tasks {
             let (Some(task), Some(spec)) = (entry.task, entry.spec) else {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use skep_harness::cluster::Cluster;
 use skep_proto::service::Service;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, user};
 use crate::report::{Line, Times};
@@ -136,7 +136,7 @@ async fn settled(user: &mut User) -> anyhow::Result<Vec<u64>> {
 
 async fn versions(user: &mut User) -> anyhow::Result<Vec<u64>> {
     let response = user
-        .list_services(v1::ListServicesRequest::default())
+        .list_services(wire::ListServicesRequest::default())
         .await?;
     let versions = response.into_inner().services.into_iter().map(|entry| {
         let service = Service::try_from(entry.service.context("a service")?)?;

@@ -7,7 +7,7 @@ use anyhow::Context;
 use skep_harness::cluster::Cluster;
 use skep_proto::ids::NetworkId;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::{User, creation, daemon, network, remove, until_running, user};
 use crate::floor;
@@ -103,7 +103,7 @@ async fn rate(
 pub async fn hello(cluster: &Cluster, user: &mut User) -> anyhow::Result<Vec<u8>> {
     user.create_service(creation("taken", 1, None)).await?;
     until_running(user, "taken", 1, Duration::from_millis(10)).await?;
-    let tasks = user.list_tasks(v1::ListTasksRequest::default()).await?;
+    let tasks = user.list_tasks(wire::ListTasksRequest::default()).await?;
     let mut program = None;
     for entry in tasks.into_inner().tasks {
         let task = Task::try_from(entry.task.context("a task")?)?;

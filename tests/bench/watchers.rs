@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use skep_harness::cluster::Cluster;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -64,7 +64,7 @@ async fn watchers(cluster: &Cluster, leader: &str) -> anyhow::Result<JoinSet<()>
     let mut watchers = JoinSet::new();
     for _ in 0..WATCHERS {
         let mut user = user(cluster, leader).await?;
-        let message = v1::WatchServiceRequest {
+        let message = wire::WatchServiceRequest {
             rollout: None,
             reference: SERVICE.into(),
         };

@@ -18,8 +18,8 @@ use skep_proto::node::{
 };
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::control_client::ControlClient;
+use skep_proto::wire::{self, WireId};
 
 mod fake_worker;
 
@@ -207,7 +207,7 @@ impl SingleManager {
     /// # Panics
     /// Panics if the join is rejected.
     pub async fn worker(&self, hostname: &str) -> FakeWorker {
-        let req = v1::JoinTokensRequest {
+        let req = wire::JoinTokensRequest {
             request: request(),
             rotate: Vec::new(),
         };

@@ -3,21 +3,20 @@
 use skep_harness::in_process::{SingleManager, request};
 use skep_proto::channel::{self, JoinToken, csr};
 use skep_proto::level::KNOWN;
-use skep_proto::message;
-use skep_proto::wire::successor::ca_client::CaClient;
-use skep_proto::wire::v2::encryption_client::EncryptionClient;
-use skep_proto::wire::{successor, v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::ca_client::CaClient;
+use skep_proto::wire::encryption_client::EncryptionClient;
 use tonic::Status;
 
 async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<(), Status> {
-    let message = v1::JoinTokensRequest {
+    let message = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
     let tokens = manager.user().join_tokens(message).await?.into_inner();
     let token: JoinToken = tokens.worker.parse().expect("a token");
     let channel = channel::connect_pinned(manager.address, &token).await;
-    let message = message!(successor::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: csr::request().expect("a request").csr,
         hostname: "new".into(),
@@ -25,7 +24,8 @@ async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<()
         request: request(),
         level,
         wireguard,
-    });
+        ..Default::default()
+    };
     let mut ca = CaClient::new(channel.expect("a connection"));
     ca.join(message).await.map(drop)
 }
@@ -33,10 +33,11 @@ async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn a_machine_that_cannot_encrypt_is_refused_with_the_reason() {
     let manager = SingleManager::found().await;
-    let message = message!(v2::SetEncryptionRequest {
+    let message = wire::SetEncryptionRequest {
         request: request(),
-        enabled: true
-    });
+        enabled: true,
+        ..Default::default()
+    };
     let mut service = EncryptionClient::new(manager.manager.user_service());
     service.set_encryption(message).await.expect("the setting");
 

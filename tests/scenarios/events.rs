@@ -16,7 +16,7 @@ use skep_proto::service::{Update, UpdateState};
 use skep_proto::spec::UpdateConfig;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::{Code, Request};
 
 use crate::{creation, service};
@@ -328,35 +328,35 @@ fn expired_events_are_dropped_on_the_next_event() {
     assert_eq!((log.events(0).len(), log.state.events_gone()), (2, 1));
 }
 
-fn since(revision: u64, filters: &[(&str, &str)]) -> v1::EventsRequest {
-    let filters = filters.iter().map(|(key, value)| v1::EventFilter {
+fn since(revision: u64, filters: &[(&str, &str)]) -> wire::EventsRequest {
+    let filters = filters.iter().map(|(key, value)| wire::EventFilter {
         key: (*key).into(),
         value: (*value).into(),
     });
-    v1::EventsRequest {
+    wire::EventsRequest {
         since: Some(at(revision)),
         until: None,
         filters: filters.collect(),
     }
 }
 
-fn at(revision: u64) -> v1::Moment {
-    let revision = v1::moment::Revision {
+fn at(revision: u64) -> wire::Moment {
+    let revision = wire::moment::Revision {
         revision,
         position: None,
     };
-    v1::Moment {
-        moment: Some(v1::moment::Moment::Revision(revision)),
+    wire::Moment {
+        moment: Some(wire::moment::Moment::Revision(revision)),
     }
 }
 
 /// The first `count` events of an answer.
-async fn first(user: &mut User, request: v1::EventsRequest, count: usize) -> Vec<Event> {
+async fn first(user: &mut User, request: wire::EventsRequest, count: usize) -> Vec<Event> {
     let mut stream = user.events(request).await.expect("events").into_inner();
     let mut events = Vec::new();
     while events.len() < count {
         let response = stream.message().await.expect("an answer").expect("no end");
-        if let Some(v1::events_answer::Answer::Batch(batch)) = response.answer {
+        if let Some(wire::events_answer::Answer::Batch(batch)) = response.answer {
             events.extend(
                 batch
                     .events
@@ -420,14 +420,14 @@ async fn an_event_stream_stops_at_the_until_revision() {
     })
     .await;
     let created = first(&mut user, since(0, &[("type", "service")]), 1).await;
-    let asked = v1::EventsRequest {
+    let asked = wire::EventsRequest {
         until: Some(at(created[0].revision)),
         ..since(0, &[("service", "web")])
     };
     let mut stream = user.events(asked).await.expect("events").into_inner();
     let mut count = 0;
     while let Some(answer) = stream.message().await.expect("an answer") {
-        if let Some(v1::events_answer::Answer::Batch(batch)) = answer.answer {
+        if let Some(wire::events_answer::Answer::Batch(batch)) = answer.answer {
             count += batch.events.len();
         }
     }
@@ -446,13 +446,13 @@ async fn a_client_disconnected_before_any_event_misses_nothing() {
     let next = next.expect("at once").expect("an answer").expect("no end");
     drop(stream);
     let batch = match next.answer {
-        Some(v1::events_answer::Answer::Batch(batch)) => batch,
+        Some(wire::events_answer::Answer::Batch(batch)) => batch,
         other => panic!("{other:?}"),
     };
     let web = creation(&service("web", 0));
     user.create_service(web).await.expect("a service");
-    let moment = batch.looked.map(v1::moment::Moment::Revision);
-    asked.since = Some(v1::Moment { moment });
+    let moment = batch.looked.map(wire::moment::Moment::Revision);
+    asked.since = Some(wire::Moment { moment });
     let events = first(&mut user, asked, 1).await;
     assert_eq!(describe(&events[0]), "service create web");
 }
@@ -485,7 +485,7 @@ async fn invalid_event_requests_are_refused() {
         .expect("a service");
     user.create_service(message).await.expect("a service");
     let other = creation(&service("other", 0));
-    user.create_service(v1::CreateServiceRequest {
+    user.create_service(wire::CreateServiceRequest {
         request: request(),
         ..other
     })

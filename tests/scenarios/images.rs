@@ -11,8 +11,8 @@ use skep_proto::level::KNOWN;
 use skep_proto::node::Role;
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
+use skep_proto::wire;
+use skep_proto::wire::dispatch_client::DispatchClient;
 use tonic::{Code, Status};
 
 use crate::creation;
@@ -39,14 +39,14 @@ impl ImageResolver for FixedResolver {
     }
 }
 
-fn image(digest: Digest) -> Option<v1::Image> {
+fn image(digest: Digest) -> Option<wire::Image> {
     let image = Image {
         name: NAME.into(),
         digest,
         size: 1,
         named_by: None,
     };
-    Some(v1::Image::from(&image))
+    Some(wire::Image::from(&image))
 }
 
 /// A cluster with such a registry, one of whose workers has named an image.
@@ -54,7 +54,7 @@ async fn cluster(registry: Result<Digest, Unresolved>) -> (SingleManager, FakeWo
     let manager = SingleManager::found_with(KNOWN, Arc::new(FixedResolver(registry))).await;
     let worker = manager.worker("one").await;
     let channel = channel::connect(manager.address, Some(Role::Manager), &worker.identity).await;
-    let message = v1::NameImageRequest {
+    let message = wire::NameImageRequest {
         request: request(),
         image: image(FROM_WORKER),
     };
@@ -68,7 +68,7 @@ async fn runs(manager: &SingleManager) -> Result<Option<Digest>, Status> {
     let spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new(NAME)));
     let mut user = manager.user();
     user.create_service(creation(&spec)).await?;
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: "db".into(),
         read: None,
     };
@@ -110,7 +110,7 @@ async fn an_image_loaded_on_a_manager_takes_precedence() {
         refused.message().contains("from a worker alone"),
         "{refused}"
     );
-    let message = v1::PutImageRequest {
+    let message = wire::PutImageRequest {
         request: request(),
         image: image(FROM_MANAGER),
     };

@@ -5,9 +5,9 @@ use skep_proto::channel::{self, JoinToken, csr};
 use skep_proto::file::FileSpec;
 use skep_proto::ids::TokenId;
 use skep_proto::level::{FIRST, Feature, KNOWN};
-use skep_proto::wire::v1::ca_client::CaClient;
-use skep_proto::wire::v1::tokens_client::TokensClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::ca_client::CaClient;
+use skep_proto::wire::tokens_client::TokensClient;
+use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
 
 async fn secret(manager: &SingleManager) -> Result<(), Status> {
@@ -16,17 +16,17 @@ async fn secret(manager: &SingleManager) -> Result<(), Status> {
         labels: Default::default(),
         template: false,
     };
-    let message = v1::CreateFileRequest {
+    let message = wire::CreateFileRequest {
         request: request(),
-        kind: v1::FileKind::Secret.into(),
-        spec: Some(v1::FileSpec::from(&spec)),
+        kind: wire::FileKind::Secret.into(),
+        spec: Some(wire::FileSpec::from(&spec)),
         content: b"open sesame".to_vec(),
     };
     manager.user().create_file(message).await.map(drop)
 }
 
 async fn autolock(manager: &SingleManager) -> Result<(), Status> {
-    let message = v1::UpdateClusterRequest {
+    let message = wire::UpdateClusterRequest {
         request: request(),
         autolock: Some(true),
         ..Default::default()
@@ -35,11 +35,11 @@ async fn autolock(manager: &SingleManager) -> Result<(), Status> {
 }
 
 async fn encrypted_network(manager: &SingleManager) -> Result<(), Status> {
-    let spec = v1::NetworkSpec {
+    let spec = wire::NetworkSpec {
         encrypted: true,
         ..(&skep_harness::builders::network_spec("secret")).into()
     };
-    let message = v1::CreateNetworkRequest {
+    let message = wire::CreateNetworkRequest {
         request: request(),
         spec: Some(spec),
     };
@@ -48,7 +48,7 @@ async fn encrypted_network(manager: &SingleManager) -> Result<(), Status> {
 
 /// A join with the token of managers or workers, by a release that says no level.
 async fn old_joins(manager: &SingleManager, as_manager: bool) -> Result<(), Status> {
-    let req = v1::JoinTokensRequest {
+    let req = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
@@ -60,7 +60,7 @@ async fn old_joins(manager: &SingleManager, as_manager: bool) -> Result<(), Stat
     };
     let token: JoinToken = token.parse().expect("a token");
     let channel = channel::connect_pinned(manager.address, &token).await;
-    let message = v1::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: csr::request().expect("a request").csr,
         hostname: "old".into(),
@@ -117,19 +117,19 @@ async fn new_features_are_refused_until_all_managers_support_them() {
 }
 
 async fn deploy_token(manager: &SingleManager, name: &str, jobs: bool) -> Result<(), Status> {
-    let bounds = v1::DeployRole {
+    let bounds = wire::DeployRole {
         services: vec!["web".into()],
         images: vec!["registry.example.com/web".into()],
         replicas: None,
         jobs,
     };
-    let message = v1::CreateTokenRequest {
+    let message = wire::CreateTokenRequest {
         request: request(),
         id: TokenId::new(rand::random()).to_bytes(),
         digest: vec![1; 32],
-        spec: Some(v1::TokenSpec {
+        spec: Some(wire::TokenSpec {
             name: name.into(),
-            role: Some(v1::token_spec::Role::Deploy(bounds)),
+            role: Some(wire::token_spec::Role::Deploy(bounds)),
         }),
         lasts_ms: None,
     };

@@ -15,7 +15,7 @@ use skep_proto::limits::{self, Limit, spec_size};
 use skep_proto::spec::{
     Mode, Mount, MountSource, NetworkUse, PortSpec, Protocol, PublishMode, ServiceSpec,
 };
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tonic::{Code, Status};
 
 use crate::{counts, creation, service};
@@ -139,7 +139,7 @@ fn assert_refused(refusal: &Status, field: &str, limit: Limit) {
 }
 
 async fn update(user: &mut User, spec: &ServiceSpec) -> Result<(), Status> {
-    let message = v1::UpdateServiceRequest {
+    let message = wire::UpdateServiceRequest {
         request: request(),
         reference: spec.name.clone(),
         spec: Some(spec.into()),
@@ -178,21 +178,21 @@ async fn life_cycle(
     other.task.force += 1;
     update(&mut user, other).await.expect("updated");
     converged(manager, other).await;
-    let back = v1::RollbackServiceRequest {
+    let back = wire::RollbackServiceRequest {
         request: request(),
         reference: spec.name.clone(),
         ..Default::default()
     };
     user.rollback_service(back).await.expect("rolled back");
     converged(manager, &spec).await;
-    let list = v1::ListTasksRequest {
+    let list = wire::ListTasksRequest {
         services: vec![spec.name.clone()],
         page_size: 100,
         ..Default::default()
     };
     let page = user.list_tasks(list).await.expect("listed").into_inner();
     assert!(!page.tasks.is_empty() && !page.specs.is_empty());
-    let removal = v1::RemoveServiceRequest {
+    let removal = wire::RemoveServiceRequest {
         request: request(),
         reference: spec.name.clone(),
     };
@@ -210,7 +210,7 @@ async fn a_spec_near_a_limit_is_refused_or_keeps_working() {
     let _worker = manager.worker("one").await;
     let (mut user, mut networks) = (manager.user(), Vec::new());
     for name in numbered(limits::NETWORKS.max + 1) {
-        let message = v1::CreateNetworkRequest {
+        let message = wire::CreateNetworkRequest {
             request: request(),
             spec: Some((&builders::network_spec(&name)).into()),
         };
@@ -241,7 +241,7 @@ async fn free_text_is_limited_and_not_repeated() {
     let manager = SingleManager::found().await;
     let (mut user, long) = (manager.user(), text(1 << 20));
     let web = || creation(&service("web", 0));
-    let why = v1::CreateServiceRequest {
+    let why = wire::CreateServiceRequest {
         why: long.clone(),
         ..web()
     };
@@ -250,11 +250,11 @@ async fn free_text_is_limited_and_not_repeated() {
         "--reason",
         limits::REASON,
     );
-    let registry_auth = Some(v1::RegistryAuth {
+    let registry_auth = Some(wire::RegistryAuth {
         password: long.clone(),
         ..Default::default()
     });
-    let login = v1::CreateServiceRequest {
+    let login = wire::CreateServiceRequest {
         registry_auth,
         ..web()
     };
@@ -263,7 +263,7 @@ async fn free_text_is_limited_and_not_repeated() {
         "registry-auth",
         limits::LOGIN,
     );
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: long.clone(),
         read: None,
     };
@@ -294,7 +294,7 @@ async fn pages_hold_every_task_once_and_each_spec_once() {
     })
     .await;
     assert_eq!(counts(&mut user, "web").await, (0, 25));
-    let mut list = v1::ListTasksRequest {
+    let mut list = wire::ListTasksRequest {
         page_size: 10,
         ..Default::default()
     };
@@ -308,7 +308,7 @@ async fn pages_hold_every_task_once_and_each_spec_once() {
     }
     assert_eq!((ids.len(), list.page_token.len()), (25, 0));
     let whole = user
-        .list_tasks(v1::ListTasksRequest::default())
+        .list_tasks(wire::ListTasksRequest::default())
         .await
         .unwrap();
     assert!(whole.into_inner().tasks.iter().all(|it| it.spec.is_some()));
@@ -323,7 +323,7 @@ async fn pages_of_large_services_fit_the_default_message_limit() {
         spec.task.container.env = vec![text(120_000); 3];
         user.create_service(creation(&spec)).await.unwrap();
     }
-    let mut list = v1::ListServicesRequest {
+    let mut list = wire::ListServicesRequest {
         page_size: 1000,
         ..Default::default()
     };

@@ -25,7 +25,7 @@ mod events;
 
 use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_proto::spec::{ContainerSpec, Mode, PublishMode, ServiceSpec, TaskSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::{Code, Status};
 
 fn service(name: &str, replicas: u32) -> ServiceSpec {
@@ -35,16 +35,16 @@ fn service(name: &str, replicas: u32) -> ServiceSpec {
     }
 }
 
-fn creation(spec: &ServiceSpec) -> v1::CreateServiceRequest {
-    v1::CreateServiceRequest {
+fn creation(spec: &ServiceSpec) -> wire::CreateServiceRequest {
+    wire::CreateServiceRequest {
         request: request(),
-        spec: Some(v1::ServiceSpec::from(spec)),
+        spec: Some(wire::ServiceSpec::from(spec)),
         ..Default::default()
     }
 }
 
 async fn counts(user: &mut User, name: &str) -> (u32, u32) {
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: name.into(),
         read: None,
     };
@@ -58,11 +58,11 @@ async fn a_service_is_placed_on_workers_and_reported_running() {
     let workers = [manager.worker("one").await, manager.worker("two").await];
     let mut user = manager.user();
     until("both are up", async || {
-        let nodes = user.list_nodes(v1::ListNodesRequest::default()).await;
+        let nodes = user.list_nodes(wire::ListNodesRequest::default()).await;
         let nodes = nodes.expect("nodes").into_inner().nodes;
-        let up = |entry: &&v1::NodeEntry| {
+        let up = |entry: &&wire::NodeEntry| {
             let status = entry.node.as_ref().and_then(|node| node.status.as_ref());
-            status.is_some_and(|status| status.state() == v1::NodeState::Up)
+            status.is_some_and(|status| status.state() == wire::NodeState::Up)
         };
         nodes.iter().filter(up).count() >= workers.len()
     })
@@ -118,9 +118,9 @@ async fn no_service_gets_the_manager_port() {
 
 async fn network(manager: &SingleManager, name: &str) -> Result<(), Status> {
     let spec = skep_harness::builders::network_spec(name);
-    let message = v1::CreateNetworkRequest {
+    let message = wire::CreateNetworkRequest {
         request: request(),
-        spec: Some(v1::NetworkSpec::from(&spec)),
+        spec: Some(wire::NetworkSpec::from(&spec)),
     };
     manager.user().create_network(message).await.map(drop)
 }
@@ -143,7 +143,7 @@ async fn the_network_host_is_predefined() {
     let manager = SingleManager::found().await;
     let made = network(&manager, "host").await.unwrap_err();
     assert!(made.message().contains("predefined"), "{made}");
-    let get = |reference: &str| v1::GetNetworkRequest {
+    let get = |reference: &str| wire::GetNetworkRequest {
         reference: reference.into(),
         ..Default::default()
     };
@@ -192,7 +192,7 @@ async fn acknowledged_changes_survive_a_restart() {
     let alone = alone.restart().await;
     let mut user = alone.user();
     let listed = user
-        .list_services(v1::ListServicesRequest::default())
+        .list_services(wire::ListServicesRequest::default())
         .await
         .unwrap()
         .into_inner();
@@ -211,14 +211,14 @@ async fn a_removed_service_is_gone_with_its_tasks() {
         counts(&mut user, "web").await == (3, 3)
     })
     .await;
-    let message = v1::RemoveServiceRequest {
+    let message = wire::RemoveServiceRequest {
         request: request(),
         reference: "web".into(),
     };
     user.remove_service(message).await.unwrap();
     until("nothing is left", async || {
         let tasks = user
-            .list_tasks(v1::ListTasksRequest::default())
+            .list_tasks(wire::ListTasksRequest::default())
             .await
             .unwrap()
             .into_inner();
@@ -236,7 +236,7 @@ async fn a_node_removed_while_up_stops_its_tasks() {
         .await
         .unwrap();
     until("two run", async || counts(&mut user, "web").await == (2, 2)).await;
-    let message = v1::RemoveNodeRequest {
+    let message = wire::RemoveNodeRequest {
         request: request(),
         reference: "one".into(),
         force: true,

@@ -6,7 +6,7 @@ use skep_harness::in_process::{SingleManager, until};
 use skep_proto::channel::{self, Identity};
 use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeDescription, NodeState, Role};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio_stream::StreamExt;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Response, Status, Streaming};
@@ -27,13 +27,13 @@ async fn open(
     identity: &Identity,
     (node, from): (NodeId, &str),
     hostname: &str,
-) -> Result<Response<Streaming<v1::ManagerMessage>>, Status> {
+) -> Result<Response<Streaming<wire::ManagerMessage>>, Status> {
     let description = NodeDescription {
         hostname: hostname.into(),
         ..NodeDescription::default()
     };
-    let hello = v1::WorkerMessage {
-        message: Some(v1::worker_message::Message::Hello(v1::Hello {
+    let hello = wire::WorkerMessage {
+        message: Some(wire::worker_message::Message::Hello(wire::Hello {
             version: 1,
             description: Some((&description).into()),
             ..Default::default()
@@ -53,7 +53,7 @@ async fn open(
     let mut client = tonic::client::Grpc::new(channel.expect("a connection"));
     client.ready().await.expect("a connection");
     let path = PathAndQuery::from_static("/skep.v1.RelayedDispatch/Session");
-    let codec = tonic_prost::ProstCodec::<_, v1::ManagerMessage>::default();
+    let codec = tonic_prost::ProstCodec::<_, wire::ManagerMessage>::default();
     client.streaming(request, path, codec).await
 }
 

@@ -19,10 +19,10 @@ use skep_proto::service::UpdateState;
 use skep_proto::token::secret_digest;
 use skep_proto::unlock::Autolock;
 use skep_proto::volume_move::MovePhase;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::v2::cluster_volumes_client::ClusterVolumesClient;
-use skep_proto::wire::v2::notifications_client::NotificationsClient;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::cluster_volumes_client::ClusterVolumesClient;
+use skep_proto::wire::control_client::ControlClient;
+use skep_proto::wire::notifications_client::NotificationsClient;
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
@@ -143,7 +143,7 @@ fn holds_records_of_level_7(state: &State, release: &Path) {
 
 async fn lists_records_of_level_7(manager: &Manager) {
     let mut volumes = ClusterVolumesClient::new(manager.user_service());
-    let listed = volumes.list_copies(v2::ListCopiesRequest::default());
+    let listed = volumes.list_copies(wire::ListCopiesRequest::default());
     let listed = listed.await.expect("the copies").into_inner();
     let copies = listed
         .copies
@@ -153,9 +153,9 @@ async fn lists_records_of_level_7(manager: &Manager) {
     assert_eq!(
         copies.collect::<Vec<_>>(),
         [
-            ("pages", "node-1", v2::CopyStatus::Current),
-            ("rows", "node-1", v2::CopyStatus::Outdated),
-            ("rows", "node-2", v2::CopyStatus::Current),
+            ("pages", "node-1", wire::CopyStatus::Current),
+            ("rows", "node-1", wire::CopyStatus::Outdated),
+            ("rows", "node-2", wire::CopyStatus::Current),
         ]
     );
 }
@@ -174,7 +174,7 @@ async fn holds_records_of_level_8(manager: &Manager) {
     );
 
     let mut notifications = NotificationsClient::new(manager.user_service());
-    let listed = notifications.list_webhooks(v2::ListWebhooksRequest::default());
+    let listed = notifications.list_webhooks(wire::ListWebhooksRequest::default());
     let webhooks = listed.await.expect("the webhooks").into_inner().webhooks;
     let webhooks = webhooks
         .iter()
@@ -182,8 +182,8 @@ async fn holds_records_of_level_8(manager: &Manager) {
     assert_eq!(
         Vec::from_iter(webhooks),
         [
-            ("pager", v2::WebhookFormat::Json, 1000),
-            ("phone", v2::WebhookFormat::Ntfy, 3_600_000),
+            ("pager", wire::WebhookFormat::Json, 1000),
+            ("phone", wire::WebhookFormat::Ntfy, 3_600_000),
         ]
     );
 }
@@ -214,8 +214,8 @@ async fn a_manager_opens_the_data_of_each_release() {
         let manager = manager.await.expect("it starts");
         let mut user = ControlClient::new(manager.user_service());
         until("it leads and accepts a change", async || {
-            let spec = v1::NetworkSpec::from(&skep_harness::builders::network_spec("later"));
-            let message = v1::CreateNetworkRequest {
+            let spec = wire::NetworkSpec::from(&skep_harness::builders::network_spec("later"));
+            let message = wire::CreateNetworkRequest {
                 request: request(),
                 spec: Some(spec),
             };

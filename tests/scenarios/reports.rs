@@ -9,19 +9,19 @@ use skep_manager::Bootstrap;
 use skep_manager::api::NoRegistry;
 use skep_proto::channel::{self, Identity};
 use skep_proto::node::{NodeDescription, Role};
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::v1::worker_message::Message as ToManager;
+use skep_proto::wire;
+use skep_proto::wire::dispatch_client::DispatchClient;
+use skep_proto::wire::worker_message::Message as ToManager;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 /// A manager gives a session up by itself after longer silence than this.
 const SOON: Duration = Duration::from_secs(10);
 
-type Sender = mpsc::Sender<v1::WorkerMessage>;
+type Sender = mpsc::Sender<wire::WorkerMessage>;
 
 async fn send_message(sender: &Sender, message: ToManager) {
-    let message = v1::WorkerMessage {
+    let message = wire::WorkerMessage {
         message: Some(message),
     };
     sender.send(message).await.expect("a session");
@@ -32,16 +32,16 @@ async fn session(
     manager: &SingleManager,
     identity: &Identity,
     generic: BTreeMap<String, u64>,
-) -> (Sender, tonic::Streaming<v1::ManagerMessage>) {
+) -> (Sender, tonic::Streaming<wire::ManagerMessage>) {
     let (sender, receiver) = mpsc::channel(64);
     let description = NodeDescription {
         hostname: "one".into(),
         generic,
         ..NodeDescription::default()
     };
-    let hello = v1::Hello {
+    let hello = wire::Hello {
         version: 1,
-        description: Some(v1::NodeDescription::from(&description)),
+        description: Some(wire::NodeDescription::from(&description)),
         ..Default::default()
     };
     send_message(&sender, ToManager::Hello(hello)).await;
@@ -58,15 +58,15 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
     let stored = |it: &mut Bootstrap| it.node.description.generic = generic.clone();
     let manager = SingleManager::found_edited(Arc::new(NoRegistry), &stored).await;
     let (sender, mut inbound) = session(&manager, &manager.identity, generic).await;
-    let volumes = v1::VolumeNames {
+    let volumes = wire::VolumeNames {
         // With the node's description, more than an entry may hold.
         names: vec!["v".repeat(1000); 500],
     };
-    let report = v1::Report {
+    let report = wire::Report {
         volumes: Some(volumes),
         ..Default::default()
     };
-    let report = v1::NumberedReport {
+    let report = wire::NumberedReport {
         number: 1,
         report: Some(report),
     };
@@ -76,8 +76,8 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
         loop {
             tokio::select! {
                 message = inbound.message() => if !matches!(message, Ok(Some(_))) { return },
-                _ = ticker.tick() => drop(sender.try_send(v1::WorkerMessage {
-                    message: Some(ToManager::Beat(v1::Beat::default())),
+                _ = ticker.tick() => drop(sender.try_send(wire::WorkerMessage {
+                    message: Some(ToManager::Beat(wire::Beat::default())),
                 })),
             }
         }
@@ -92,16 +92,19 @@ async fn a_volume_list_past_the_limit_does_not_block_reports() {
     let identity = manager.worker("one").await.identity.clone();
     let (sender, mut responses) = session(&manager, &identity, BTreeMap::new()).await;
     let names = vec!["v".repeat(1000); 1500];
-    let report = Some(v1::Report {
-        volumes: Some(v1::VolumeNames { names }),
+    let report = Some(wire::Report {
+        volumes: Some(wire::VolumeNames { names }),
         ..Default::default()
     });
-    let report = v1::NumberedReport { number: 1, report };
+    let report = wire::NumberedReport { number: 1, report };
     send_message(&sender, ToManager::Report(report)).await;
     loop {
         let next = responses.message().await.expect("a session");
         let next = next.expect("the session stays open").message;
-        if matches!(next, Some(v1::manager_message::Message::ReportCommitted(_))) {
+        if matches!(
+            next,
+            Some(wire::manager_message::Message::ReportCommitted(_))
+        ) {
             break;
         }
     }

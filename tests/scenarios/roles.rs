@@ -7,15 +7,15 @@ use skep_manager::ca;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, Peer, csr};
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeDescription, NodeMembership, Role};
-use skep_proto::wire::v1::ca_client::CaClient;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::ca_client::CaClient;
+use skep_proto::wire::dispatch_client::DispatchClient;
+use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
 async fn node(user: &mut User, name: &str) -> Node {
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: name.into(),
         read: None,
     };
@@ -27,11 +27,11 @@ async fn assign(user: &mut User, name: &str, role: Role) -> Result<(), Status> {
     let node = node(user, name).await;
     let mut spec = node.spec;
     spec.role = role;
-    let message = v1::UpdateNodeRequest {
+    let message = wire::UpdateNodeRequest {
         request: request(),
         reference: node.id.to_string(),
         version: None,
-        spec: Some(v1::NodeSpec::from(&spec)),
+        spec: Some(wire::NodeSpec::from(&spec)),
     };
     user.update_node(message).await.map(drop)
 }
@@ -41,13 +41,13 @@ async fn renewed(
     manager: &SingleManager,
     worker: &FakeWorker,
     addr: Option<&str>,
-) -> v1::RenewAnswer {
+) -> wire::RenewAnswer {
     let channel = channel::connect(manager.address, Some(Role::Manager), &worker.identity);
-    let message = v1::RenewRequest {
+    let message = wire::RenewRequest {
         csr: csr::request().expect("a request").csr,
         door: addr.map(|addr| {
             let addr: std::net::SocketAddr = addr.parse().expect("an address");
-            v1::Address::from(addr)
+            wire::Address::from(addr)
         }),
     };
     let mut client = CaClient::new(channel.await.expect("a connection"));
@@ -69,7 +69,7 @@ async fn the_last_manager_is_not_demoted_and_no_manager_is_removed() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("last manager"), "{refused}");
     assert!(refused.message().contains("skep node promote"), "{refused}");
-    let removal = v1::RemoveNodeRequest {
+    let removal = wire::RemoveNodeRequest {
         request: request(),
         reference: "manager".into(),
         force: true,
@@ -95,7 +95,7 @@ async fn refused_as_removed(manager: &SingleManager, identity: &Identity) -> boo
 async fn a_removed_node_is_notified_and_an_unknown_one_is_not() {
     let manager = SingleManager::found().await;
     let worker = manager.worker("one").await;
-    let removal = v1::RemoveNodeRequest {
+    let removal = wire::RemoveNodeRequest {
         request: request(),
         reference: "one".into(),
         force: true,
@@ -131,7 +131,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     })
     .await;
     let response = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
-    assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
+    assert_eq!((response.role(), response.raft), (wire::Role::Worker, None));
 
     assign(&mut user, "one", Role::Manager).await.unwrap();
     until("it is notified", async || {
@@ -144,7 +144,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     let again = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
     assert!(first.raft.is_some());
     assert_eq!(first.raft, again.raft, "it may ask again");
-    assert_eq!(first.role(), v1::Role::Manager);
+    assert_eq!(first.role(), wire::Role::Manager);
 
     // It never comes up: it follows at most, and the only vote is still the first manager's.
     let refused = assign(&mut user, "manager", Role::Worker)
@@ -159,7 +159,7 @@ async fn a_promoted_node_gets_one_raft_id_and_none_after_demotion() {
     })
     .await;
     let response = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
-    assert_eq!((response.role(), response.raft), (v1::Role::Worker, None));
+    assert_eq!((response.role(), response.raft), (wire::Role::Worker, None));
     assign(&mut user, "one", Role::Manager).await.unwrap();
     let second = renewed(&manager, &worker, Some("127.0.0.1:1")).await;
     assert!(second.raft.is_some());
@@ -174,11 +174,11 @@ async fn the_leader_reports_current_and_former_members() {
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
     let mut belongs = async |node: NodeId| {
         let node = node.to_bytes();
-        let response = leader.belongs(v1::BelongsRequest { node }).await;
+        let response = leader.belongs(wire::BelongsRequest { node }).await;
         response.expect("an answer").into_inner().belongs
     };
     assert!(belongs(leaving.node).await);
-    let removal = v1::RemoveNodeRequest {
+    let removal = wire::RemoveNodeRequest {
         request: request(),
         reference: leaving.node.to_string(),
         force: true,
@@ -190,14 +190,14 @@ async fn the_leader_reports_current_and_former_members() {
 
 /// A worker that joined when its machine had the address 192.0.2.9.
 async fn from_elsewhere(manager: &SingleManager) -> Identity {
-    let req = v1::JoinTokensRequest {
+    let req = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
     let tokens = manager.user().join_tokens(req).await.expect("tokens");
     let token: JoinToken = tokens.into_inner().worker.parse().expect("a token");
     let key = csr::request().expect("a request");
-    let message = v1::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: key.csr,
         hostname: "one".into(),
@@ -232,14 +232,14 @@ async fn a_worker_is_reached_at_its_new_address() {
             hostname: "one".into(),
             ..NodeDescription::default()
         };
-        let hello = v1::Hello {
+        let hello = wire::Hello {
             version: 1,
-            description: Some(v1::NodeDescription::from(&description)),
+            description: Some(wire::NodeDescription::from(&description)),
             moved,
             ..Default::default()
         };
-        let first = v1::WorkerMessage {
-            message: Some(v1::worker_message::Message::Hello(hello)),
+        let first = wire::WorkerMessage {
+            message: Some(wire::worker_message::Message::Hello(hello)),
         };
         let session = leader.session(tokio_stream::iter([first])).await;
         session.expect("a session");
@@ -263,7 +263,7 @@ async fn a_worker_is_reached_at_its_new_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn join_requests_use_bounded_manager_memory() {
     let manager = SingleManager::found().await;
-    let req = v1::JoinTokensRequest {
+    let req = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
@@ -275,7 +275,7 @@ async fn join_requests_use_bounded_manager_memory() {
         (1 << 10, Code::PermissionDenied),
         (100 << 10, Code::OutOfRange),
     ] {
-        let message = v1::JoinRequest {
+        let message = wire::JoinRequest {
             secret: vec![0; 16],
             hostname: "x".repeat(length),
             request: request(),

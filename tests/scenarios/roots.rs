@@ -7,13 +7,13 @@ use skep_manager::ca;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr, root_digest};
 use skep_proto::ids::NodeId;
 use skep_proto::node::{NodeState, Role};
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::ca_client::CaClient;
+use skep_proto::wire;
+use skep_proto::wire::ca_client::CaClient;
 use skep_worker::identity::rejoin;
 use tonic::{Code, Status};
 
-async fn root(manager: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnswer, Status> {
-    let message = v1::SwarmRootRequest {
+async fn root(manager: &SingleManager, rotate: bool) -> Result<wire::SwarmRootAnswer, Status> {
+    let message = wire::SwarmRootRequest {
         force_rotate: None,
         request: request(),
         rotate,
@@ -26,8 +26,8 @@ async fn root(manager: &SingleManager, rotate: bool) -> Result<v1::SwarmRootAnsw
         .map(tonic::Response::into_inner)
 }
 
-async fn tokens(manager: &SingleManager) -> v1::JoinTokensAnswer {
-    let message = v1::JoinTokensRequest {
+async fn tokens(manager: &SingleManager) -> wire::JoinTokensAnswer {
+    let message = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
     };
@@ -46,7 +46,7 @@ async fn of_managers(manager: &SingleManager) -> JoinToken {
 /// A join by a release that says no level.
 async fn join(manager: &SingleManager, token: &JoinToken) -> Result<(), Status> {
     let channel = channel::connect_pinned(manager.address, token).await;
-    let message = v1::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: csr::request().expect("a request").csr,
         hostname: "late".into(),
@@ -217,7 +217,7 @@ async fn a_node_with_an_expired_certificate_rejoins_with_its_identity() {
     ] {
         refuses(&manager, &token, who, expected).await;
     }
-    let removal = v1::RemoveNodeRequest {
+    let removal = wire::RemoveNodeRequest {
         request: request(),
         reference: node.to_string(),
         force: true,

@@ -4,26 +4,26 @@ use skep_harness::in_process::{SingleManager, request};
 use skep_proto::channel::{AccessToken, Managers, RemoteChannel, connect_remote};
 use skep_proto::ids::TokenId;
 use skep_proto::token::secret_digest;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::v1::tokens_client::TokensClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::control_client::ControlClient;
+use skep_proto::wire::tokens_client::TokensClient;
+use skep_proto::wire::{self, WireId};
 use tokio::sync::oneshot;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Code, Request, Status};
 use tonic_prost::ProstCodec;
 
-type Codec = ProstCodec<v1::CreateNetworkRequest, v1::CreateNetworkAnswer>;
+type Codec = ProstCodec<wire::CreateNetworkRequest, wire::CreateNetworkAnswer>;
 
 async fn administrator(manager: &SingleManager) -> AccessToken {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
-    let message = v1::CreateTokenRequest {
+    let message = wire::CreateTokenRequest {
         request: request(),
         id: id.to_bytes(),
         digest: secret_digest(&secret).0.to_vec(),
-        spec: Some(v1::TokenSpec {
+        spec: Some(wire::TokenSpec {
             name: "anna".into(),
-            role: Some(v1::token_spec::Role::Admin(v1::AdminRole {})),
+            role: Some(wire::token_spec::Role::Admin(wire::AdminRole {})),
         }),
         lasts_ms: None,
     };
@@ -50,9 +50,9 @@ async fn begun(
     token: AccessToken,
     go_on: oneshot::Receiver<()>,
 ) -> Result<(), Status> {
-    let message = v1::CreateNetworkRequest {
+    let message = wire::CreateNetworkRequest {
         request: request(),
-        spec: Some(v1::NetworkSpec {
+        spec: Some(wire::NetworkSpec {
             name: "late".into(),
             ..Default::default()
         }),
@@ -88,12 +88,12 @@ async fn an_open_call_changes_nothing_once_its_token_is_revoked() {
         // What was sent on the same connection later is answered: the first call was let in.
         let mut control = ControlClient::new(channel);
         for _ in 0..3 {
-            let nodes = shown(v1::ListNodesRequest::default(), &token);
+            let nodes = shown(wire::ListNodesRequest::default(), &token);
             control.list_nodes(nodes).await.expect("an answer");
         }
         let mut tokens = TokensClient::new(manager.manager.user_service());
         if revoked {
-            let removal = v1::RemoveTokenRequest {
+            let removal = wire::RemoveTokenRequest {
                 request: request(),
                 reference: "anna".into(),
             };
@@ -102,7 +102,9 @@ async fn an_open_call_changes_nothing_once_its_token_is_revoked() {
         go_on.send(()).expect("somebody waits");
         let ended = late.await.expect("no panic");
         let mut user = manager.user();
-        let networks = user.list_networks(v1::ListNetworksRequest::default()).await;
+        let networks = user
+            .list_networks(wire::ListNetworksRequest::default())
+            .await;
         let networks = networks.expect("networks").into_inner().networks;
         let late = networks
             .iter()
@@ -114,12 +116,12 @@ async fn an_open_call_changes_nothing_once_its_token_is_revoked() {
         } else {
             ended.expect("a network");
             assert_eq!(late, 1);
-            let removal = v1::RemoveNetworkRequest {
+            let removal = wire::RemoveNetworkRequest {
                 request: request(),
                 reference: "late".into(),
             };
             user.remove_network(removal).await.expect("it goes");
-            let removal = v1::RemoveTokenRequest {
+            let removal = wire::RemoveTokenRequest {
                 request: request(),
                 reference: "anna".into(),
             };

@@ -5,13 +5,13 @@ use skep_proto::file::{FileSpec, Rotation};
 use skep_proto::ids::SecretId;
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{FileUse, ServiceSpec, UpdateConfig};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tonic::Code;
 
 use crate::{counts, creation, service};
 
 async fn read(user: &mut User) -> Service {
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: "web".into(),
         read: None,
     };
@@ -20,13 +20,13 @@ async fn read(user: &mut User) -> Service {
     service.try_into().expect("a service that can be read")
 }
 
-fn change(old: &Service, change: impl FnOnce(&mut ServiceSpec)) -> v1::UpdateServiceRequest {
+fn change(old: &Service, change: impl FnOnce(&mut ServiceSpec)) -> wire::UpdateServiceRequest {
     let mut spec = ServiceSpec::clone(&old.spec);
     change(&mut spec);
-    v1::UpdateServiceRequest {
+    wire::UpdateServiceRequest {
         request: request(),
         reference: "web".into(),
-        spec: Some(v1::ServiceSpec::from(&spec)),
+        spec: Some(wire::ServiceSpec::from(&spec)),
         revision: Some(old.revision),
         by: "ann@desk".into(),
         why: "a test".into(),
@@ -101,7 +101,7 @@ async fn an_update_is_paused_resumed_and_rolled_back() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 2).await;
-    let turn = |action: v1::RolloutAction| v1::ChangeRolloutRequest {
+    let turn = |action: wire::RolloutAction| wire::ChangeRolloutRequest {
         request: request(),
         reference: "web".into(),
         action: action.into(),
@@ -109,7 +109,7 @@ async fn an_update_is_paused_resumed_and_rolled_back() {
         why: "lunch".into(),
         revision: None,
     };
-    let nothing = user.change_rollout(turn(v1::RolloutAction::Pause)).await;
+    let nothing = user.change_rollout(turn(wire::RolloutAction::Pause)).await;
     assert_eq!(nothing.unwrap_err().code(), Code::FailedPrecondition);
     let old = read(&mut user).await;
     let slow = change(&old, |spec| {
@@ -118,17 +118,17 @@ async fn an_update_is_paused_resumed_and_rolled_back() {
         spec.update.delay = std::time::Duration::from_secs(3600);
     });
     user.update_service(slow).await.unwrap();
-    user.change_rollout(turn(v1::RolloutAction::Pause))
+    user.change_rollout(turn(wire::RolloutAction::Pause))
         .await
         .unwrap();
     let paused = read(&mut user).await.update.unwrap();
     assert_eq!(paused.state, UpdateState::Paused);
     assert!(paused.message.contains("lunch"), "{}", paused.message);
-    user.change_rollout(turn(v1::RolloutAction::Resume))
+    user.change_rollout(turn(wire::RolloutAction::Resume))
         .await
         .unwrap();
     assert_eq!(state(&mut user).await, Some(UpdateState::Updating));
-    let back = v1::RollbackServiceRequest {
+    let back = wire::RollbackServiceRequest {
         request: request(),
         reference: "web".into(),
         ..Default::default()
@@ -146,11 +146,11 @@ async fn a_canary_holds_until_it_is_promoted_or_aborted() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 3).await;
-    let canary = |old: &Service, first| v1::UpdateServiceRequest {
+    let canary = |old: &Service, first| wire::UpdateServiceRequest {
         canary: Some(first),
         ..change(old, |spec| spec.task.force += 1)
     };
-    let decide = |action: v1::RolloutAction| v1::ChangeRolloutRequest {
+    let decide = |action: wire::RolloutAction| wire::ChangeRolloutRequest {
         request: request(),
         reference: "web".into(),
         action: action.into(),
@@ -158,7 +158,7 @@ async fn a_canary_holds_until_it_is_promoted_or_aborted() {
         why: "too slow".into(),
         revision: None,
     };
-    let (promote, abort) = (v1::RolloutAction::Promote, v1::RolloutAction::Abort);
+    let (promote, abort) = (wire::RolloutAction::Promote, wire::RolloutAction::Abort);
     let old = read(&mut user).await;
     for wrong in [0, 3] {
         let refused = user.update_service(canary(&old, wrong)).await.unwrap_err();
@@ -199,8 +199,8 @@ async fn a_mistyped_pre_update_job_is_replaced_by_the_next_one() {
     let manager = SingleManager::found().await;
     let _worker = manager.worker("one").await;
     let mut user = web(&manager, 1).await;
-    let after = |old: &Service, command: &str| v1::UpdateServiceRequest {
-        before: Some(v1::JobBefore {
+    let after = |old: &Service, command: &str| wire::UpdateServiceRequest {
+        before: Some(wire::JobBefore {
             image: "skep/hello".into(),
             args: vec![command.into()],
         }),
@@ -210,7 +210,7 @@ async fn a_mistyped_pre_update_job_is_replaced_by_the_next_one() {
         let old = read(&mut user).await;
         let response = user.update_service(after(&old, command)).await.unwrap();
         assert_eq!(response.into_inner().unchanged, unchanged, "{command}");
-        let get = v1::GetRequest {
+        let get = wire::GetRequest {
             reference: "web.before".into(),
             read: None,
         };
@@ -228,10 +228,10 @@ async fn secret(user: &mut User) -> FileUse<SecretId> {
         labels: Default::default(),
         template: false,
     };
-    let message = v1::CreateFileRequest {
+    let message = wire::CreateFileRequest {
         request: request(),
-        kind: v1::FileKind::Secret.into(),
-        spec: Some(v1::FileSpec::from(&spec)),
+        kind: wire::FileKind::Secret.into(),
+        spec: Some(wire::FileSpec::from(&spec)),
         content: b"one".to_vec(),
     };
     let made = user.create_file(message).await.expect("a secret");
@@ -254,7 +254,7 @@ async fn a_secret_that_is_rotated_promotes_no_canary() {
     let mut user = web(&manager, 3).await;
     let used = secret(&mut user).await;
     let old = read(&mut user).await;
-    let canary = v1::UpdateServiceRequest {
+    let canary = wire::UpdateServiceRequest {
         canary: Some(1),
         ..change(&old, |spec| spec.task.container.secrets.push(used))
     };
@@ -263,9 +263,9 @@ async fn a_secret_that_is_rotated_promotes_no_canary() {
         state(&mut user).await == Some(UpdateState::Canary)
     })
     .await;
-    let rotate = |rotation: Rotation| v1::RotateFileRequest {
+    let rotate = |rotation: Rotation| wire::RotateFileRequest {
         request: request(),
-        kind: v1::FileKind::Secret.into(),
+        kind: wire::FileKind::Secret.into(),
         reference: "key".into(),
         content: b"two".to_vec(),
         rotation: Some(rotation.into()),
@@ -294,9 +294,9 @@ async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() 
     });
     user.update_service(in_a_stack).await.unwrap();
     for (content, revision) in [("two", 2), ("three", 3)] {
-        let rotate = v1::RotateFileRequest {
+        let rotate = wire::RotateFileRequest {
             request: request(),
-            kind: v1::FileKind::Secret.into(),
+            kind: wire::FileKind::Secret.into(),
             reference: "key".into(),
             content: content.into(),
             rotation: Some(Rotation::Rolling.into()),
@@ -308,8 +308,8 @@ async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() 
         assert_eq!(pinned, Some(revision));
         // From then on an older revision of the service says nothing of what it had.
         until("the previous content is removed", async || {
-            let get = v1::GetFileRequest {
-                kind: v1::FileKind::Secret.into(),
+            let get = wire::GetFileRequest {
+                kind: wire::FileKind::Secret.into(),
                 reference: "key".into(),
             };
             let entry = user.get_file(get).await.expect("a secret").into_inner();
@@ -329,7 +329,7 @@ async fn a_client_that_does_not_know_autoscaling_and_fencing_leaves_them_on() {
             spec.autoscale = "max=2,cpu=50".parse().ok().filter(|_| sent);
             spec.task.force += 1;
         });
-        let update = v1::UpdateServiceRequest {
+        let update = wire::UpdateServiceRequest {
             client_level,
             ..update
         };

@@ -19,7 +19,6 @@ use skep_manager::raft::Replicated;
 use skep_manager::record::{decode_entry, decode_log_entry, encode_log_entry};
 use skep_manager::state::{Change, CopyReport, Entry, LogEntry, State, VolumeOperation};
 use skep_proto::ids::NodeId;
-use skep_proto::message;
 use skep_proto::node::Availability;
 use skep_proto::option::{ON_VOLUME_LOSS, VolumeLoss};
 use skep_proto::service::UpdateState;
@@ -66,9 +65,10 @@ impl Bench {
     }
 
     fn inspects(&mut self, node: u128, edit: impl FnOnce(&mut CopyReport)) {
-        let mut report = message!(CopyReport {
-            name: "rows".to_owned()
-        });
+        let mut report = CopyReport {
+            name: "rows".to_owned(),
+            ..Default::default()
+        };
         edit(&mut report);
         self.operate(VolumeOperation::Report {
             node: NodeId::new(node),
@@ -78,12 +78,13 @@ impl Bench {
     }
 
     fn choose(&mut self, node: Option<u128>, service: &str, empty: bool) -> Result<(), String> {
-        let choice = message!(Choice {
+        let choice = Choice {
             name: "rows".to_owned(),
             node: node.map(NodeId::new),
             service: service.to_owned(),
             empty,
-        });
+            ..Default::default()
+        };
         self.operate(volumes::choose(&self.state, &choice)?);
         self.converge();
         Ok(())

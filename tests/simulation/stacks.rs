@@ -2,7 +2,7 @@
 
 use skep_harness::check::Invariant;
 use skep_harness::world::stacks::simulate_with_stacks;
-use skep_proto::wire::v2::ReleasePhase;
+use skep_proto::wire::ReleasePhase;
 
 use crate::seeds::Seeds;
 

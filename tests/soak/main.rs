@@ -20,8 +20,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use prost::Message;
 use skep_harness::cluster::Cluster;
 use skep_manager::state::EVENTS_KEPT;
-use skep_proto::message;
-use skep_proto::wire::v2::TaskLog;
+use skep_proto::wire::TaskLog;
 
 use growth::Trend;
 use usage::{DATA_ROOT, KEPT_LOGS, Memory, Sample, TOLERANCES};
@@ -101,13 +100,14 @@ fn fill_kept_logs(cluster: &Cluster, node: &str) {
     let data_root = cluster.lab.file(node, Path::new(DATA_ROOT)).unwrap();
     let ended_ms = skep_proto::wire::millis(UNIX_EPOCH.elapsed().unwrap());
     for number in 0..4_200 {
-        let about = message!(TaskLog {
+        let about = TaskLog {
             task: format!("{number:025}"),
             service_id: "0".repeat(25),
             service: "removed".to_owned(),
             name: "removed.1".to_owned(),
             ended_ms,
-        });
+            ..Default::default()
+        };
         let directory = data_root.join(KEPT_LOGS).join(&about.task);
         fs::create_dir_all(&directory).unwrap();
         fs::write(directory.join("log"), "\n").unwrap();

@@ -60,7 +60,7 @@ const WRONG: &[(&str, &str, &str)] = &[
     ),
     (
         "deploy/dashboard/src/a.rs",
-        "//! A.\nuse v1::control_client::ControlClient;\n",
+        "//! A.\nuse wire::control_client::ControlClient;\n",
         "generated client",
     ),
     (

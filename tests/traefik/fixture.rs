@@ -7,9 +7,8 @@ use std::time::Duration;
 use skep_harness::{builders, packages};
 use skep_manager::routes::Settings;
 use skep_manager::state::{Change, Entry, LogEntry, RouteOperation, State};
-use skep_proto::message;
 use skep_proto::route::Route;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use skep_proxy::{Config, Proxy};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy, sink};
 use tokio::net::TcpListener;
@@ -61,10 +60,11 @@ pub fn state(services: &Services) -> State {
 /// Returns the proxy, with its ports for HTTP and HTTPS. Each route's task is its port on loopback.
 pub async fn proxy(state: &State, login: u16) -> (Proxy, [u16; 2]) {
     let task = |port: u16| {
-        vec![message!(v2::ProxyBackend {
+        vec![wire::ProxyBackend {
             task: port.to_string(),
-            address: format!("127.0.0.1:{port}")
-        })]
+            address: format!("127.0.0.1:{port}"),
+            ..Default::default()
+        }]
     };
     let mut table = skep_manager::testing::proxy_table(state);
     for entry in table
@@ -84,7 +84,10 @@ pub async fn proxy(state: &State, login: u16) -> (Proxy, [u16; 2]) {
     let (tls, https) = listen().await;
     let mut proxy = Proxy::new([plain, tls], Config::default()).unwrap();
     proxy
-        .execute(message!(v2::ProxyCommand { table: Some(table) }))
+        .execute(wire::ProxyCommand {
+            table: Some(table),
+            ..Default::default()
+        })
         .await;
     (proxy, [http, https])
 }

@@ -37,8 +37,8 @@ use std::time::Duration;
 
 use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::tree;
-use skep_proto::wire::v2;
-use skep_proto::{backup, message};
+use skep_proto::backup;
+use skep_proto::wire;
 use tokio::sync::{Mutex, RwLock};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -177,9 +177,9 @@ impl Backups {
     /// Saves the cluster's state with its images, a dump, or a capture of some sources.
     pub(crate) async fn save(
         &self,
-        request: v2::SaveSnapshotRequest,
+        request: wire::SaveSnapshotRequest,
         cluster: &ClusterImages,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let repository = Repository::new(self, request.repository)?;
         let entry = request.backup.unwrap_or_default();
         repository.publish(Some(entry.service.clone()));
@@ -207,9 +207,9 @@ impl Backups {
     async fn save_files(
         &self,
         repository: &Repository<'_>,
-        mut entry: v2::BackupEntry,
+        mut entry: wire::BackupEntry,
         max_pause: Duration,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let activity = repository.activity.clone();
         activity.enter("updating the staging copy");
         let cancelled = CancellationToken::new();
@@ -291,8 +291,8 @@ impl Backups {
     /// Says whether this node can run restic, and whether it sees the repository.
     pub(crate) async fn inspect(
         &self,
-        request: v2::InspectResticRequest,
-    ) -> Result<v2::InspectResticResponse, BackupError> {
+        request: wire::InspectResticRequest,
+    ) -> Result<wire::InspectResticResponse, BackupError> {
         let directory = request.directory;
         let lacks =
             move || Ok(!directory.is_empty() && !Path::new(&directory).join("config").exists());
@@ -308,10 +308,11 @@ impl Backups {
                 .await
         };
         let problem = checked.await.err().map(|error| error.to_string());
-        Ok(message!(v2::InspectResticResponse {
+        Ok(wire::InspectResticResponse {
             problem: problem.unwrap_or_default(),
             lacks_directory,
-        }))
+            ..Default::default()
+        })
     }
 }
 

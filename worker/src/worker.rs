@@ -20,8 +20,8 @@ use skep_netd::LinuxKernel;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
-use skep_proto::wire::v2::node_tasks_server::NodeTasks;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::node_tasks_server::NodeTasks;
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -297,11 +297,11 @@ impl Worker {
         let leader = leader.ok_or_else(|| unreachable("this node has no session".to_owned()))?;
         let channel = (self.dial)(leader, Some(Role::Manager)).await;
         let channel = channel.map_err(|error| unreachable(error.to_string()))?;
-        let message = v1::NameImageRequest {
+        let message = wire::NameImageRequest {
             request: request.to_bytes(),
             image: Some(image.into()),
         };
-        let mut client = v1::dispatch_client::DispatchClient::new(channel);
+        let mut client = wire::dispatch_client::DispatchClient::new(channel);
         Ok(client.name_image(message).await?.map(|_| ()))
     }
 

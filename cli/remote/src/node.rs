@@ -17,7 +17,7 @@ use skep_client::rpc;
 use skep_deploy::client::Client;
 use skep_machine::daemon::{DaemonArgs, EngineApiArgs};
 use skep_proto::state_file::BackupError;
-use skep_proto::wire::v1::{self, ContainerState};
+use skep_proto::wire::{self, ContainerState};
 
 use crate::commands::grammar::DemoArgs;
 pub use crate::commands::image::local::confirm;
@@ -84,7 +84,7 @@ pub(crate) fn release_file(architecture: &str) -> String {
 }
 
 /// Returns the containers that keep skep from being uninstalled.
-pub async fn running(client: &Client) -> anyhow::Result<Vec<v1::ContainerEntry>> {
+pub async fn running(client: &Client) -> anyhow::Result<Vec<wire::ContainerEntry>> {
     let mut running = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
     running.retain(|container| {
         matches!(

@@ -6,7 +6,7 @@ use futures_util::{StreamExt, stream};
 use http::{HeaderValue, StatusCode};
 use http_body_util::BodyExt;
 use skep_docker::model::to_json;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::models::{Change, PathStat};
@@ -19,11 +19,11 @@ use crate::{events, rpc};
 
 const STAT_HEADER: &str = "x-docker-container-path-stat";
 
-async fn path(call: &Call) -> Result<v1::ContainerPath> {
+async fn path(call: &Call) -> Result<wire::ContainerPath> {
     let path = call
         .param("path")
         .ok_or_else(|| Error::invalid("path is required"))?;
-    Ok(v1::ContainerPath {
+    Ok(wire::ContainerPath {
         path: path.to_owned(),
         reference: id(call).await?,
     })
@@ -54,7 +54,7 @@ fn go_mode(mode: u32) -> u32 {
     special.fold(kind | (mode & 0o777), |all, (_, shift)| all | (1 << shift))
 }
 
-async fn stat_header(call: &Call, path: &v1::ContainerPath) -> Result<HeaderValue> {
+async fn stat_header(call: &Call, path: &wire::ContainerPath) -> Result<HeaderValue> {
     let info = call
         .backend
         .call(rpc::STAT_PATH, path)
@@ -79,7 +79,7 @@ pub async fn stat(call: Call) -> Reply {
     Ok(response)
 }
 
-async fn send(call: &Call, request: &v1::ReadPathRequest, action: &str) -> Reply {
+async fn send(call: &Call, request: &wire::ReadPathRequest, action: &str) -> Reply {
     let mut responses = call.backend.stream(rpc::READ_PATH, request).await?;
     // Before the headers, so that an early failure has its status.
     let mut next = responses.next().await.map_err(conflict)?;
@@ -98,7 +98,7 @@ async fn send(call: &Call, request: &v1::ReadPathRequest, action: &str) -> Reply
 pub async fn read(call: Call) -> Reply {
     let source = path(&call).await?;
     let header = stat_header(&call, &source).await?;
-    let request = v1::ReadPathRequest {
+    let request = wire::ReadPathRequest {
         name: name(&source.path).to_owned(),
         source: Some(source),
         without_mounts: false,
@@ -109,11 +109,11 @@ pub async fn read(call: Call) -> Reply {
 }
 
 pub async fn export(call: Call) -> Reply {
-    let source = v1::ContainerPath {
+    let source = wire::ContainerPath {
         reference: id(&call).await?,
         path: "/".to_owned(),
     };
-    let request = v1::ReadPathRequest {
+    let request = wire::ReadPathRequest {
         source: Some(source),
         name: String::new(),
         without_mounts: true,
@@ -123,12 +123,12 @@ pub async fn export(call: Call) -> Reply {
 
 pub async fn write(call: Call) -> Reply {
     let owners = match call.flag("copyUIDGID") {
-        true => v1::FileOwners::ContainerUser,
-        false => v1::FileOwners::Unspecified,
+        true => wire::FileOwners::ContainerUser,
+        false => wire::FileOwners::Unspecified,
     };
     let directory = path(&call).await;
     let upload = Upload(Some(call.http.into_body()));
-    let first = v1::WritePathRequest {
+    let first = wire::WritePathRequest {
         directory: Some(directory?),
         owners: owners.into(),
         bytes: Vec::new(),
@@ -137,7 +137,7 @@ pub async fn write(call: Call) -> Reply {
     let chunks = stream::unfold(upload, |mut body| async move {
         let frame = body.0.as_mut()?.frame().await?.ok()?;
         let bytes = frame.into_data().unwrap_or_default();
-        let chunk = v1::WritePathRequest {
+        let chunk = wire::WritePathRequest {
             bytes: bytes.into(),
             ..Default::default()
         };
@@ -153,7 +153,7 @@ pub async fn write(call: Call) -> Reply {
 }
 
 pub async fn changes(call: Call) -> Reply {
-    let request = v1::InspectContainerRequest {
+    let request = wire::InspectContainerRequest {
         reference: id(&call).await?,
     };
     let responses = call.backend.stream(rpc::LIST_CHANGES, &request).await;

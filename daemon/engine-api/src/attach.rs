@@ -3,7 +3,7 @@
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::header::UPGRADE;
-use skep_proto::wire::v1::{self, exec_input, exec_output};
+use skep_proto::wire::{self, exec_input, exec_output};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -16,17 +16,17 @@ use crate::{containers, logs, rpc};
 
 /// Returns the output that a container has logged so far.
 async fn logged(call: &Call, reference: String) -> Result<Outputs> {
-    let request = v1::ContainerLogsRequest {
+    let request = wire::ContainerLogsRequest {
         reference,
-        range: Some(v1::LogRange {
+        range: Some(wire::LogRange {
             until_ns: Some((now_ms() + 1).saturating_mul(1_000_000)),
             ..v1::LogRange::default()
         }),
     };
     let responses = call.backend.stream(rpc::CONTAINER_LOGS, &request).await;
     let responses = responses.map_err(|it| it.refused_as(http::StatusCode::NOT_IMPLEMENTED))?;
-    let output = |record: v1::LogRecord| match record.stream() {
-        v1::OutputStream::Stderr => Ok(exec_output::What::Errors(record.line)),
+    let output = |record: wire::LogRecord| match record.stream() {
+        wire::OutputStream::Stderr => Ok(exec_output::What::Errors(record.line)),
         _ => Ok(exec_output::What::Output(record.line)),
     };
     let outputs = responses.into_stream().flat_map(move |batch| match batch {
@@ -44,14 +44,15 @@ pub async fn attach(mut call: Call) -> Reply {
     let (sender, queue) = mpsc::channel(exec::QUEUE_LEN);
     let mut outputs: Outputs = stream::empty().boxed();
     if call.flag("stream") {
-        let start = exec_input::What::Start(v1::ExecStart {
+        let start = exec_input::What::Start(wire::ExecStart {
             reference: container.id.clone(),
             interactive,
             ..v1::ExecStart::default()
         });
         let requests = stream::iter([start]).chain(ReceiverStream::new(queue));
-        let requests: BoxStream<'static, _> =
-            requests.map(|it| v1::ExecInput { what: Some(it) }).boxed();
+        let requests: BoxStream<'static, _> = requests
+            .map(|it| wire::ExecInput { what: Some(it) })
+            .boxed();
         let responses = call.backend.exchange(rpc::ATTACH, requests).await;
         outputs = exec::outputs(responses.map_err(conflict)?);
     }

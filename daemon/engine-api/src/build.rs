@@ -9,8 +9,8 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use skep_docker::DockerFields;
 use skep_proto::image::familiar;
-use skep_proto::wire::v1::build_progress::Event;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::build_progress::Event;
 
 use crate::error::{Error, Result};
 use crate::filters::Filters;
@@ -72,7 +72,7 @@ fn array(call: &Call, name: &str) -> Result<Vec<Value>> {
     Ok(items.unwrap_or_default())
 }
 
-fn limits(call: &Call) -> Result<v1::BuildLimits> {
+fn limits(call: &Call) -> Result<wire::BuildLimits> {
     let signed = |name: &str| {
         let number = call.param(name).unwrap_or("0").parse::<i64>();
         number.map_err(|_| Error::invalid(format!("{name}: expected a number")))
@@ -80,14 +80,14 @@ fn limits(call: &Call) -> Result<v1::BuildLimits> {
     // -1 is no limit.
     let number = |name| signed(name).map(|it| u64::try_from(it).unwrap_or(0));
     let ulimit = |it: &Value| {
-        Some(v1::Ulimit {
+        Some(wire::Ulimit {
             name: it["Name"].as_str()?.to_owned(),
             soft: it["Soft"].as_i64()?,
             hard: it["Hard"].as_i64()?,
         })
     };
     let ulimits: Option<Vec<_>> = array(call, "ulimits")?.iter().map(ulimit).collect();
-    Ok(v1::BuildLimits {
+    Ok(wire::BuildLimits {
         memory: number("memory")?,
         memory_swap: signed("memswap")?,
         cpu_shares: number("cpushares")?,
@@ -102,7 +102,7 @@ fn limits(call: &Call) -> Result<v1::BuildLimits> {
 }
 
 /// Reads the `X-Registry-Config` header.
-fn logins(call: &Call) -> Result<BTreeMap<String, v1::RegistryAuth>> {
+fn logins(call: &Call) -> Result<BTreeMap<String, wire::RegistryAuth>> {
     let mut logins = BTreeMap::new();
     let all = call.json_header("X-Registry-Config")?;
     let all = serde_json::from_value::<Option<BTreeMap<String, Value>>>(all);
@@ -114,7 +114,7 @@ fn logins(call: &Call) -> Result<BTreeMap<String, v1::RegistryAuth>> {
     Ok(logins)
 }
 
-fn options(call: &Call) -> Result<v1::BuildOptions> {
+fn options(call: &Call) -> Result<wire::BuildOptions> {
     // Version 2 is served as well if the context is the body. Its session then only offers logins, as the header does.
     let is_buildkit = call.param("version") == Some("2");
     if is_buildkit
@@ -138,7 +138,7 @@ fn options(call: &Call) -> Result<v1::BuildOptions> {
     let list = |name| call.params(name).map(str::to_owned).collect();
     let sources = array(call, "cachefrom")?;
     let cache_from = Vec::from_iter(sources.iter().filter_map(Value::as_str).map(str::to_owned));
-    Ok(v1::BuildOptions {
+    Ok(wire::BuildOptions {
         tags: list("t"),
         dockerfile: call.text("dockerfile"),
         target: call.text("target"),
@@ -165,12 +165,12 @@ struct Transcript {
     is_buildkit: bool,
     tags: BTreeSet<String>,
     /// The first command that failed.
-    exited: Option<v1::BuildStepExited>,
+    exited: Option<wire::BuildStepExited>,
 }
 
 impl Transcript {
     fn failure(&self, message: String) -> Vec<u8> {
-        let Some(v1::BuildStepExited { command, code, .. }) = &self.exited else {
+        let Some(wire::BuildStepExited { command, code, .. }) = &self.exited else {
             return progress::failure(message, None);
         };
         let command = command.join(" ");
@@ -223,13 +223,13 @@ pub async fn build(call: Call) -> Reply {
         is_buildkit,
         tags: options.tags.iter().map(|tag| familiar(tag)).collect(),
     };
-    let first = v1::BuildInput {
+    let first = wire::BuildInput {
         options: Some(options),
         ..Default::default()
     };
     // If the upload breaks, no message has `end`.
     let chunks = stream::unfold(Some(upload), |body| async move {
-        let (mut body, mut input) = (body?, v1::BuildInput::default());
+        let (mut body, mut input) = (body?, wire::BuildInput::default());
         match body.0.as_mut()?.frame().await {
             Some(frame) => input.context = frame.ok()?.into_data().unwrap_or_default(),
             None => input.end = true,
@@ -253,7 +253,7 @@ pub async fn build(call: Call) -> Reply {
     })
 }
 
-fn cache_type(entry: &v1::BuildCacheEntry) -> &'static str {
+fn cache_type(entry: &wire::BuildCacheEntry) -> &'static str {
     if entry.is_mount {
         "exec.cachemount"
     } else {
@@ -262,10 +262,11 @@ fn cache_type(entry: &v1::BuildCacheEntry) -> &'static str {
 }
 
 /// Returns the time before which the filters `id` and `type` select every entry, since a prune selects only by age.
-fn selected_before_ms(filters: &Filters, entries: &[v1::BuildCacheEntry]) -> Result<u64> {
-    let (selected, kept): (Vec<&v1::BuildCacheEntry>, Vec<_>) = entries.iter().partition(|entry| {
-        filters.part("id", &entry.id) && filters.exact("type", cache_type(entry))
-    });
+fn selected_before_ms(filters: &Filters, entries: &[wire::BuildCacheEntry]) -> Result<u64> {
+    let (selected, kept): (Vec<&wire::BuildCacheEntry>, Vec<_>) =
+        entries.iter().partition(|entry| {
+            filters.part("id", &entry.id) && filters.exact("type", cache_type(entry))
+        });
     let Some(newest) = selected.iter().map(|entry| entry.used_ms).max() else {
         return Ok(0);
     };
@@ -281,7 +282,7 @@ fn selected_before_ms(filters: &Filters, entries: &[v1::BuildCacheEntry]) -> Res
 }
 
 /// Returns the bytes of the cache that a prune may keep, if the request sets a limit.
-async fn bytes_to_keep(call: &Call, entries: &[v1::BuildCacheEntry]) -> Result<Option<u64>> {
+async fn bytes_to_keep(call: &Call, entries: &[wire::BuildCacheEntry]) -> Result<Option<u64>> {
     let bytes = |name: &str| {
         call.number::<u64>(name)
             .map(|bytes| bytes.filter(|bytes| *bytes > 0))
@@ -325,7 +326,7 @@ pub async fn prune(call: Call) -> Reply {
     }
 
     let before_ms = cutoffs.into_iter().min();
-    let request = v1::PruneBuildsRequest {
+    let request = wire::PruneBuildsRequest {
         all: call.flag("all"),
         before_ms,
     };
@@ -338,7 +339,7 @@ pub async fn prune(call: Call) -> Reply {
 }
 
 /// Returns the build cache as `GET /system/df` shows it.
-pub fn cache(stored: &v1::StoredAnswer) -> Vec<BuildCache> {
+pub fn cache(stored: &wire::StoredAnswer) -> Vec<BuildCache> {
     let shown = stored.build_cache_entries.iter().map(|it| BuildCache {
         id: it.id.clone(),
         kind: cache_type(it),
@@ -358,7 +359,7 @@ mod tests {
     #[test]
     fn a_prune_removes_no_entry_that_its_filters_leave_out() {
         let entries = [("a", 10, true), ("b", 20, false)].map(|(id, used_ms, is_mount)| {
-            v1::BuildCacheEntry {
+            wire::BuildCacheEntry {
                 id: id.to_owned(),
                 used_ms,
                 is_mount,

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::{Network, unsupported_reason};
 use skep_proto::service::Service;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::phrases::Phrase;
@@ -17,7 +17,7 @@ use crate::rpc::{self, Backend};
 
 /// Reads all pages of the service list, with or without the task counts.
 pub async fn services(backend: &Backend, counts: bool) -> Result<Vec<ServiceEntry>> {
-    let request = v1::ListServicesRequest {
+    let request = wire::ListServicesRequest {
         without_counts: !counts,
         without_templates: true,
         ..Default::default()
@@ -101,7 +101,7 @@ pub async fn remove_when_released<'a>(
     };
     let services = services(backend, false).await?.into_iter();
     let names: BTreeSet<String> = services
-        .filter_map(|it| Some(rpc::decode::<v1::Service>(it.service).ok()?.spec?.name))
+        .filter_map(|it| Some(rpc::decode::<wire::Service>(it.service).ok()?.spec?.name))
         .collect();
     if users.iter().any(|it| names.contains(it)) {
         return Err(refusal);

@@ -2,7 +2,7 @@
 
 use skep_docker::DockerFields;
 use skep_docker::read::finish_body;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::error::Error;
 use crate::models::Created;
@@ -21,7 +21,7 @@ pub async fn commit(mut call: Call) -> Reply {
         DockerFields::new(config.clone().unwrap_or_default()),
         &["OnBuild", "Shell"],
     )?;
-    let request = v1::CommitContainerRequest {
+    let request = wire::CommitContainerRequest {
         reference: id(&call).await?,
         author: call.text("author"),
         message: call.text("comment"),
@@ -34,7 +34,7 @@ pub async fn commit(mut call: Call) -> Reply {
     let reference = wire::digest(&image.map_err(conflict)?.digest, "digest")?.to_string();
     let mut response = created(&Created::new(&reference))?;
     if let Some(name) = name {
-        let request = v1::TagImageRequest { reference, name };
+        let request = wire::TagImageRequest { reference, name };
         let warnings = crate::images::add_name(&call, &request).await?;
         crate::response::add_warnings(&mut response, &warnings);
     }

@@ -13,8 +13,8 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::familiar;
 use skep_proto::spec::Protocol;
 use skep_proto::unit;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::container_act_request::What;
+use skep_proto::wire;
+use skep_proto::wire::container_act_request::What;
 
 use crate::error::{Error, Result};
 use crate::filters::Filters;
@@ -29,7 +29,7 @@ const SIGKILL: i32 = 9;
 const TASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Lists the containers, newest first. A node outside a cluster has none.
-pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
+pub async fn all(backend: &Backend) -> Result<Vec<wire::ContainerEntry>> {
     match backend.query(rpc::LIST_CONTAINERS).await {
         Err(error) if error.is_refusal() => Ok(Vec::new()),
         response => Ok(response?.containers),
@@ -37,15 +37,15 @@ pub async fn all(backend: &Backend) -> Result<Vec<v1::ContainerEntry>> {
 }
 
 /// Finds the container that the path names.
-pub async fn get(call: &Call) -> Result<(v1::ContainerEntry, v1::InspectContainerAnswer)> {
+pub async fn get(call: &Call) -> Result<(wire::ContainerEntry, wire::InspectContainerAnswer)> {
     find(&call.backend, &call.name).await
 }
 
 async fn find(
     backend: &Backend,
     reference: &str,
-) -> Result<(v1::ContainerEntry, v1::InspectContainerAnswer)> {
-    let request = v1::InspectContainerRequest {
+) -> Result<(wire::ContainerEntry, wire::InspectContainerAnswer)> {
+    let request = wire::InspectContainerRequest {
         reference: reference.to_owned(),
     };
     let details = backend.call(rpc::INSPECT_CONTAINER, &request).await;
@@ -57,10 +57,10 @@ async fn find(
     Ok((details.container.clone().unwrap_or_default(), details))
 }
 
-pub fn is_running(container: &v1::ContainerEntry) -> bool {
+pub fn is_running(container: &wire::ContainerEntry) -> bool {
     matches!(
         container.state(),
-        v1::ContainerState::Running | v1::ContainerState::Paused
+        wire::ContainerState::Running | wire::ContainerState::Paused
     )
 }
 
@@ -77,21 +77,21 @@ fn age(then_ms: u64) -> String {
     }
 }
 
-fn status_text(container: &v1::ContainerEntry) -> String {
+fn status_text(container: &wire::ContainerEntry) -> String {
     let up = age(container.started_ms);
     match (container.state(), container.health.as_ref().map(condition)) {
-        (v1::ContainerState::Running, None) => format!("Up {up}"),
-        (v1::ContainerState::Running, Some("starting")) => format!("Up {up} (health: starting)"),
-        (v1::ContainerState::Running, Some(health)) => format!("Up {up} ({health})"),
-        (v1::ContainerState::Paused, _) => format!("Up {up} (Paused)"),
-        (v1::ContainerState::Exited, _) => {
+        (wire::ContainerState::Running, None) => format!("Up {up}"),
+        (wire::ContainerState::Running, Some("starting")) => format!("Up {up} (health: starting)"),
+        (wire::ContainerState::Running, Some(health)) => format!("Up {up} ({health})"),
+        (wire::ContainerState::Paused, _) => format!("Up {up} (Paused)"),
+        (wire::ContainerState::Exited, _) => {
             format!(
                 "Exited ({}) {} ago",
                 container.exit_code(),
                 age(container.ended_ms)
             )
         }
-        (v1::ContainerState::Restarting, _) => {
+        (wire::ContainerState::Restarting, _) => {
             format!(
                 "Restarting ({}) {} ago",
                 container.exit_code(),
@@ -103,7 +103,7 @@ fn status_text(container: &v1::ContainerEntry) -> String {
 }
 
 /// Returns the name and the digest of a container's image.
-fn image_of(container: &v1::ContainerEntry) -> (&str, &str) {
+fn image_of(container: &wire::ContainerEntry) -> (&str, &str) {
     match &container.standalone {
         Some(state) => (&container.image, &state.image_id),
         None => (container.image.split_once('@')).unwrap_or((&container.image, "")),
@@ -111,7 +111,7 @@ fn image_of(container: &v1::ContainerEntry) -> (&str, &str) {
 }
 
 /// A container as lists show it.
-pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<ContainerSummary> {
+pub fn summary(container: wire::ContainerEntry, access: Access) -> Result<ContainerSummary> {
     let ports = skep_docker::published_ports(&container).map_err(Error::internal)?;
     let ports = ports.iter().map(|port| PortSummary {
         address: skep_docker::host_endpoint(port).ip().to_string(),
@@ -122,7 +122,7 @@ pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Containe
             Protocol::Udp => "udp",
         },
     });
-    let details = v1::InspectContainerAnswer {
+    let details = wire::InspectContainerAnswer {
         container: Some(container.clone()),
         ..Default::default()
     };
@@ -149,7 +149,7 @@ pub fn summary(container: v1::ContainerEntry, access: Access) -> Result<Containe
     })
 }
 
-fn shown_details(details: &v1::InspectContainerAnswer, access: Access) -> Result<Value> {
+fn shown_details(details: &wire::InspectContainerAnswer, access: Access) -> Result<Value> {
     let mut shown = skep_docker::running(details).map_err(Error::internal)?;
     shown["ID"] = Value::Null;
     skep_docker::container_as_written(details, &mut shown);
@@ -191,18 +191,18 @@ fn port_range(wanted: &str) -> Option<(RangeInclusive<u32>, &str)> {
 }
 
 /// Whether a container publishes a port of `wanted` on its node.
-fn publishes(container: &v1::ContainerEntry, wanted: &str) -> bool {
+fn publishes(container: &wire::ContainerEntry, wanted: &str) -> bool {
     let Some((range, protocol)) = port_range(wanted) else {
         return false;
     };
     container.ports.iter().any(|port| {
-        let is_udp = port.protocol() == v1::Protocol::Udp;
+        let is_udp = port.protocol() == wire::Protocol::Udp;
         protocol == if is_udp { "udp" } else { "tcp" } && range.contains(&port.published)
     })
 }
 
 /// Whether a container exposes a port of `wanted`. That of a task exposes the targets of its published ports.
-fn exposes(container: &v1::ContainerEntry, wanted: &str) -> bool {
+fn exposes(container: &wire::ContainerEntry, wanted: &str) -> bool {
     let Some((range, protocol)) = port_range(wanted) else {
         return false;
     };
@@ -212,7 +212,7 @@ fn exposes(container: &v1::ContainerEntry, wanted: &str) -> bool {
 
     let mut exposed = Vec::new();
     for port in &container.ports {
-        let is_udp = port.protocol() == v1::Protocol::Udp;
+        let is_udp = port.protocol() == wire::Protocol::Udp;
         exposed.push(format!(
             "{}/{}",
             port.target,
@@ -233,7 +233,7 @@ fn is_image_id(wanted: &str, digest: &str) -> bool {
     wanted.len() >= SHORT_LEN && digest.starts_with(wanted)
 }
 
-fn matches(filters: &Filters, it: &v1::ContainerEntry) -> bool {
+fn matches(filters: &Filters, it: &wire::ContainerEntry) -> bool {
     let (image, digest) = image_of(it);
     let on_network = |wanted: &str| {
         let id = |bytes| {
@@ -326,7 +326,7 @@ pub async fn list(call: Call) -> Reply {
         }
     }
     containers.retain(|it| {
-        (stopped_too || is_running(it) || it.state() == v1::ContainerState::Restarting)
+        (stopped_too || is_running(it) || it.state() == wire::ContainerState::Restarting)
             && is_task.is_none_or(|is_task| is_task == it.standalone.is_none())
             && matches(&filters, it)
     });
@@ -359,7 +359,7 @@ pub async fn inspect(call: Call) -> Reply {
 }
 
 /// A task's ID also finds its container, and `docker inspect` tries containers first, so the container answers for both.
-async fn task_fields(call: &Call, container: &v1::ContainerEntry) -> Map<String, Value> {
+async fn task_fields(call: &Call, container: &wire::ContainerEntry) -> Map<String, Value> {
     let task = tokio::time::timeout(TASK_TIMEOUT, crate::tasks::encoded(call, &container.id)).await;
     let task = match task {
         Ok(Ok(json)) => Ok(json),
@@ -382,7 +382,7 @@ async fn task_fields(call: &Call, container: &v1::ContainerEntry) -> Map<String,
 pub async fn top(call: Call) -> Reply {
     let (container, _) = get(&call).await?;
     let phrase = Phrase::wrong_state(&container, Operation::Other);
-    let request = v1::ContainerTopRequest {
+    let request = wire::ContainerTopRequest {
         reference: container.id,
     };
     let response = call.backend.call(rpc::TOP, &request).await;
@@ -422,11 +422,11 @@ pub async fn kill(call: Call) -> Reply {
 }
 
 pub async fn pause(call: Call) -> Reply {
-    act(call, What::Pause(v1::ExecNothing {})).await
+    act(call, What::Pause(wire::ExecNothing {})).await
 }
 
 pub async fn unpause(call: Call) -> Reply {
-    act(call, What::Unpause(v1::ExecNothing {})).await
+    act(call, What::Unpause(wire::ExecNothing {})).await
 }
 
 async fn act(call: Call, what: What) -> Reply {
@@ -438,7 +438,7 @@ async fn act(call: Call, what: What) -> Reply {
     };
     let phrase = Phrase::wrong_state(&container, operation);
 
-    let request = v1::ContainerActRequest {
+    let request = wire::ContainerActRequest {
         references: vec![container.id],
         what: Some(what),
     };

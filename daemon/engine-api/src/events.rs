@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::container_id;
 use skep_proto::event::{Action, Event, EventKind};
-use skep_proto::wire::v1::{self, events_answer::Answer, moment::Moment};
+use skep_proto::wire::{self, events_answer::Answer, moment::Moment};
 
 use crate::error::Result;
 use crate::filters::Filters;
@@ -65,7 +65,7 @@ impl Message {
             })
     }
 
-    fn of_node(mut event: v1::ContainerEvent) -> Self {
+    fn of_node(mut event: wire::ContainerEvent) -> Self {
         let (kind, id) = event.id.split_once('/').unwrap_or(("container", &event.id));
         if kind == "network"
             && let Some(container) = event.attributes.get_mut("container")
@@ -208,8 +208,8 @@ impl Subscription {
     /// Follows the cluster's events for as long as this node is a manager, and again when it becomes one.
     async fn follow_cluster(
         &self,
-        mut request: v1::EventsRequest,
-        mut open: Option<Responses<v1::EventsAnswer>>,
+        mut request: wire::EventsRequest,
+        mut open: Option<Responses<wire::EventsAnswer>>,
     ) -> Result<()> {
         if !self.filters.exact("scope", "swarm")
             || !self
@@ -245,7 +245,10 @@ impl Subscription {
         }
     }
 
-    async fn follow_containers(&self, events: Option<Responses<v1::ContainerEvent>>) -> Result<()> {
+    async fn follow_containers(
+        &self,
+        events: Option<Responses<wire::ContainerEvent>>,
+    ) -> Result<()> {
         let Some(mut events) = events else {
             return Ok(());
         };
@@ -259,7 +262,7 @@ impl Subscription {
 /// Adds an event of a container, or of another `object` of this node, such as `volume/NAME`. The operation stands even if the
 /// container is gone by now.
 pub async fn record(backend: &Backend, object: &str, action: &str, details: &[(&str, String)]) {
-    let event = v1::ContainerEvent {
+    let event = wire::ContainerEvent {
         id: object.to_owned(),
         action: action.to_owned(),
         attributes: details
@@ -281,8 +284,8 @@ pub async fn record_image(backend: &Backend, id: &str, action: &str, name: &str)
     .await;
 }
 
-fn moment(moment: Moment) -> v1::Moment {
-    v1::Moment {
+fn moment(moment: Moment) -> wire::Moment {
+    wire::Moment {
         moment: Some(moment),
     }
 }
@@ -297,7 +300,7 @@ pub async fn stream(call: Call) -> Reply {
     let since_ns = call.time("since")?.or(replays.then_some(0));
 
     let until_ms = until_ns.map(|nanos| nanos / 1_000_000);
-    let mut request = v1::EventsRequest {
+    let mut request = wire::EventsRequest {
         since: since_ns.map(|nanos| moment(Moment::WallMs(nanos / 1_000_000))),
         until: until_ms.map(|it| moment(Moment::WallMs(it))),
         filters: Vec::new(),
@@ -311,7 +314,7 @@ pub async fn stream(call: Call) -> Reply {
         ["container", "image", "network", "volume"].contains(&it)
     }) && filters.exact("scope", "local")
     {
-        let request = v1::ContainerEventsRequest {
+        let request = wire::ContainerEventsRequest {
             since_ns: since_ns.or(arrived_ns),
             until_ns,
         };
@@ -348,7 +351,7 @@ mod tests {
             ("updatestate.old", "updating"),
             ("updatestate.new", "rollback_completed"),
         ];
-        let mut end = Message::of_node(v1::ContainerEvent::default());
+        let mut end = Message::of_node(wire::ContainerEvent::default());
         end.attributes = states
             .map(|(key, it)| (key.to_owned(), it.to_owned()))
             .into();

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use skep_docker::detach::{self, Matcher};
 use skep_docker::read::finish_body;
 use skep_proto::container_id;
-use skep_proto::wire::v1::{self, exec_input, exec_output};
+use skep_proto::wire::{self, exec_input, exec_output};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -51,7 +51,7 @@ enum State {
 
 #[derive(Clone)]
 struct Instance {
-    start: v1::ExecStart,
+    start: wire::ExecStart,
     stdout: bool,
     stderr: bool,
     keys: Matcher,
@@ -139,7 +139,7 @@ impl Drop for Claim {
 }
 
 /// Adds the event of an instance that names its command.
-async fn announce(backend: &Backend, action: &str, id: &str, start: &v1::ExecStart) {
+async fn announce(backend: &Backend, action: &str, id: &str, start: &wire::ExecStart) {
     if let [program, args @ ..] = &start.args[..] {
         let action = format!("{action}: {program} {}", args.join(" "));
         events::record(
@@ -153,20 +153,20 @@ async fn announce(backend: &Backend, action: &str, id: &str, start: &v1::ExecSta
 }
 
 /// Takes `ConsoleSize`, which is `[rows, columns]`.
-fn console_size(json: &serde_json::Value) -> Option<v1::TerminalSize> {
+fn console_size(json: &serde_json::Value) -> Option<wire::TerminalSize> {
     let part = |index: usize| u32::try_from(json["ConsoleSize"][index].as_u64()?).ok();
     let (rows, columns) = part(0).zip(part(1))?;
-    (rows > 0 && columns > 0).then_some(v1::TerminalSize { rows, columns })
+    (rows > 0 && columns > 0).then_some(wire::TerminalSize { rows, columns })
 }
 
 pub async fn create(mut call: Call, execs: Execs) -> Reply {
     let json = call.json().await?;
-    let size = console_size(&json).unwrap_or(v1::TerminalSize {
+    let size = console_size(&json).unwrap_or(wire::TerminalSize {
         rows: 24,
         columns: 80,
     });
     let (container, _) = containers::get(&call).await?;
-    if container.state() != v1::ContainerState::Running {
+    if container.state() != wire::ContainerState::Running {
         let state = skep_docker::state_name(container.state());
         let error = Error::new(StatusCode::CONFLICT, format!("it is {state}"));
         return Err(Phrase::wrong_state(&container, Operation::Exec).start(error));
@@ -174,7 +174,7 @@ pub async fn create(mut call: Call, execs: Execs) -> Reply {
     let mut fields = skep_docker::DockerFields::new(json);
     let tty = fields.flag("Tty");
     let instance = Instance {
-        start: v1::ExecStart {
+        start: wire::ExecStart {
             reference: container.id,
             args: fields.texts("Cmd"),
             env: fields.texts("Env"),
@@ -208,8 +208,8 @@ pub fn detach_keys(text: Option<&str>, tty: bool) -> Result<Matcher> {
 
 pub type Outputs = BoxStream<'static, Result<exec_output::What>>;
 
-pub fn outputs(responses: Responses<v1::ExecOutput>) -> Outputs {
-    let known = |it: v1::ExecOutput| std::future::ready(Ok(it.what));
+pub fn outputs(responses: Responses<wire::ExecOutput>) -> Outputs {
+    let known = |it: wire::ExecOutput| std::future::ready(Ok(it.what));
     responses.into_stream().try_filter_map(known).boxed()
 }
 
@@ -289,7 +289,7 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     let interactive = start.interactive;
     let requests = futures_util::stream::iter([exec_input::What::Start(start)])
         .chain(ReceiverStream::new(queue));
-    let requests = requests.map(|what| v1::ExecInput { what: Some(what) });
+    let requests = requests.map(|what| wire::ExecInput { what: Some(what) });
     let responses = call.backend.exchange(rpc::EXEC, requests.boxed()).await?;
     if detach {
         return follow_detached(claim, outputs(responses)).await;
@@ -306,7 +306,11 @@ pub async fn start(mut call: Call, execs: Execs) -> Reply {
     };
     if !call.http.headers().contains_key(UPGRADE) {
         return streamed(content_type, |sink| async move {
-            drop(input.send(exec_input::What::End(v1::ExecNothing {})).await);
+            drop(
+                input
+                    .send(exec_input::What::End(wire::ExecNothing {}))
+                    .await,
+            );
             while let Some(bytes) = process.read().await {
                 sink.send(bytes).await;
             }
@@ -375,8 +379,8 @@ pub async fn hijack(
                 break;
             }
             let last = match (detaches, count) {
-                (true, _) => exec_input::What::Detach(v1::ExecNothing {}),
-                (false, 0) => exec_input::What::End(v1::ExecNothing {}),
+                (true, _) => exec_input::What::Detach(wire::ExecNothing {}),
+                (false, 0) => exec_input::What::End(wire::ExecNothing {}),
                 (false, _) => continue,
             };
             drop(sender.send(last).await);
@@ -455,12 +459,12 @@ pub async fn inspect(call: Call, execs: Execs) -> Reply {
 }
 
 /// Reads the size of a resize request.
-pub fn requested_size(call: &Call) -> Result<v1::TerminalSize> {
+pub fn requested_size(call: &Call) -> Result<wire::TerminalSize> {
     let part = |name| {
         call.number::<u16>(name)?
             .ok_or_else(|| Error::invalid("h and w are required"))
     };
-    Ok(v1::TerminalSize {
+    Ok(wire::TerminalSize {
         rows: part("h")?.into(),
         columns: part("w")?.into(),
     })

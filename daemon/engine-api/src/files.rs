@@ -9,7 +9,7 @@ use skep_docker::DockerFields;
 use skep_docker::model::{self, Model, given};
 use skep_docker::read::named;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::cluster;
 use crate::error::{Error, Result};
@@ -20,11 +20,15 @@ use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend};
 
 fn wire_kind(kind: FileKind) -> i32 {
-    v1::FileKind::from(kind).into()
+    wire::FileKind::from(kind).into()
 }
 
-async fn get(backend: &Backend, kind: FileKind, reference: &str) -> Result<(File, v1::FileEntry)> {
-    let request = v1::GetFileRequest {
+async fn get(
+    backend: &Backend,
+    kind: FileKind,
+    reference: &str,
+) -> Result<(File, wire::FileEntry)> {
+    let request = wire::GetFileRequest {
         kind: wire_kind(kind),
         reference: reference.to_owned(),
     };
@@ -60,7 +64,7 @@ fn read(fields: DockerFields) -> Result<(FileSpec, Option<Vec<u8>>)> {
 
 pub async fn list(call: Call, kind: FileKind) -> Reply {
     let filters = call.filters(&["id", "name", "names", "label"])?;
-    let request = v1::ListFilesRequest {
+    let request = wire::ListFilesRequest {
         kind: wire_kind(kind),
         stale: false,
     };
@@ -94,7 +98,7 @@ pub async fn inspect(call: Call, kind: FileKind) -> Reply {
 
 pub async fn create(mut call: Call, kind: FileKind) -> Reply {
     let (spec, content) = read(call.fields().await?)?;
-    let request = v1::CreateFileRequest {
+    let request = wire::CreateFileRequest {
         kind: wire_kind(kind),
         spec: Some((&spec).into()),
         content: content.unwrap_or_default(),
@@ -115,14 +119,14 @@ fn rotation(
     file: &File,
     content: Vec<u8>,
     labels: Option<BTreeMap<String, String>>,
-) -> v1::RotateFileRequest {
-    v1::RotateFileRequest {
+) -> wire::RotateFileRequest {
+    wire::RotateFileRequest {
         kind: wire_kind(file.id.kind()),
         reference: file.id.to_string(),
         content,
         rotation: Some(Rotation::InPlace { signal: None }.into()),
         only_try: labels.is_none(),
-        labels: labels.map(|labels| v1::FileLabels { labels }),
+        labels: labels.map(|labels| wire::FileLabels { labels }),
         ..Default::default()
     }
 }
@@ -157,7 +161,7 @@ pub async fn update(mut call: Call, kind: FileKind) -> Reply {
 pub async fn remove(call: Call, kind: FileKind) -> Reply {
     let (file, entry) = get(&call.backend, kind, &call.name).await?;
     let remove = || {
-        let request = v1::RemoveFileRequest {
+        let request = wire::RemoveFileRequest {
             kind: wire_kind(kind),
             reference: file.id.to_string(),
             ..Default::default()

@@ -17,8 +17,8 @@ use skep_docker::model::given;
 use skep_docker::read::ApiVersion;
 use skep_proto::glob;
 use skep_proto::image::{Image, familiar};
-use skep_proto::wire::successor::RemoveImageAnswer;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::RemoveImageAnswer;
 
 use crate::error::{Error, Result};
 use crate::events::record_image;
@@ -43,7 +43,7 @@ fn repository(name: &str) -> &str {
 }
 
 /// An image as lists show it.
-pub fn summary(image: &v1::NodeImage) -> Result<ImageSummary> {
+pub fn summary(image: &wire::NodeImage) -> Result<ImageSummary> {
     let digest = wire::digest(&image.digest, "digest")?;
     let pushed = wire::digest(image.pushed.as_ref().unwrap_or(&image.digest), "pushed")?;
     let mut digests: Vec<String> = image
@@ -67,7 +67,7 @@ pub fn summary(image: &v1::NodeImage) -> Result<ImageSummary> {
 }
 
 /// Sorts as Docker does. Clean-up scripts keep the first lines of a list and remove the rest.
-fn newest_first(images: &mut [v1::NodeImage]) {
+fn newest_first(images: &mut [wire::NodeImage]) {
     images.sort_by_cached_key(|image| Reverse(image.created.parse::<Timestamp>().ok()));
 }
 
@@ -117,8 +117,8 @@ pub async fn list(mut call: Call) -> Reply {
     ok(&summaries)
 }
 
-fn named(call: &Call) -> v1::ImageRequest {
-    v1::ImageRequest {
+fn named(call: &Call) -> wire::ImageRequest {
+    wire::ImageRequest {
         reference: call.name.clone(),
     }
 }
@@ -190,7 +190,7 @@ pub fn with_tag(call: &Call, key: &str) -> Result<String> {
 
 pub async fn tag(call: Call) -> Reply {
     let image = details(&call).await?;
-    let request = v1::TagImageRequest {
+    let request = wire::TagImageRequest {
         name: with_tag(&call, "repo")?,
         reference: call.name.clone(),
     };
@@ -204,7 +204,7 @@ pub async fn tag(call: Call) -> Reply {
 }
 
 /// Names an image, and returns a warning if the cluster does not take the name.
-pub async fn add_name(call: &Call, request: &v1::TagImageRequest) -> Result<Vec<String>> {
+pub async fn add_name(call: &Call, request: &wire::TagImageRequest) -> Result<Vec<String>> {
     Ok(call.backend.call(rpc::TAG_IMAGE, request).await?.warnings)
 }
 
@@ -246,7 +246,7 @@ pub async fn remove(call: Call) -> Reply {
     // In Docker, `force` with one of several names removes only that name.
     let only_untags =
         names.len() > 1 && !call.name.contains('@') && names.contains(&familiar(&call.name).into());
-    let request = v1::RemoveImageRequest {
+    let request = wire::RemoveImageRequest {
         reference: call.name.clone(),
         force: call.flag("force") && !only_untags,
     };
@@ -279,8 +279,8 @@ pub async fn prune(call: Call) -> Reply {
     let filters = call.filters(&["dangling", "until", "label", "label!"])?;
     let images = call.backend.query(rpc::LIST_IMAGES).await?.images;
     let images = images.into_iter().filter(|it| filters.prunes(&it.labels));
-    let request = v1::PruneImagesRequest {
-        only: Some(v1::ImageSelection {
+    let request = wire::PruneImagesRequest {
+        only: Some(wire::ImageSelection {
             digests: images.map(|it| it.digest).collect(),
         }),
         all: filters.flag("dangling")? == Some(false),
@@ -296,15 +296,15 @@ pub async fn prune(call: Call) -> Reply {
     Ok(response)
 }
 
-fn lines(message: v1::PullProgress) -> Result<Vec<u8>> {
+fn lines(message: wire::PullProgress) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for layer in &message.layers {
         let counted = Some((layer.fetched, layer.size));
         let (status, bytes) = match layer.phase() {
-            v1::LayerPhase::Fetching => ("Downloading", counted),
-            v1::LayerPhase::Unpacking => ("Extracting", counted),
-            v1::LayerPhase::Done => ("Pull complete", None),
-            v1::LayerPhase::Present => ("Already exists", None),
+            wire::LayerPhase::Fetching => ("Downloading", counted),
+            wire::LayerPhase::Unpacking => ("Extracting", counted),
+            wire::LayerPhase::Done => ("Pull complete", None),
+            wire::LayerPhase::Present => ("Already exists", None),
             _ => ("Waiting", None),
         };
         out.extend(progress::layer(&layer.digest, status, bytes)?);
@@ -327,7 +327,7 @@ fn platform(call: &Call) -> String {
 
 /// Says so if services will not get the image that a manager has pulled. `docker run` pulls in the same way, so the first pull
 /// of a name leaves the cluster's image in place.
-async fn precedence_warning(call: &Call, pulled: &v1::Image) -> Option<String> {
+async fn precedence_warning(call: &Call, pulled: &wire::Image) -> Option<String> {
     let is_by_digest = with_tag(call, "fromImage").ok()?.contains('@');
     if is_by_digest || !rpc::is_manager(&call.backend.status().await.ok()?) {
         return None;
@@ -353,7 +353,7 @@ pub async fn pull(call: Call) -> Reply {
     if call.param("fromSrc").is_some() {
         return import(call).await;
     }
-    let request = v1::PullRequest {
+    let request = wire::PullRequest {
         name: with_tag(&call, "fromImage")?,
         auth: call.registry_auth()?,
         platform: platform(&call),
@@ -390,9 +390,9 @@ pub async fn pull(call: Call) -> Reply {
 }
 
 /// Streams an archive into the store, so the limit on request bodies does not apply.
-fn chunks(body: Incoming) -> BoxStream<'static, v1::ImageChunk> {
+fn chunks(body: Incoming) -> BoxStream<'static, wire::ImageChunk> {
     let chunks = stream::unfold(Some(Upload(Some(body))), |body| async move {
-        let (mut body, mut chunk) = (body?, v1::ImageChunk::default());
+        let (mut body, mut chunk) = (body?, wire::ImageChunk::default());
         match body.0.as_mut()?.frame().await? {
             Ok(frame) => chunk.bytes = frame.into_data().unwrap_or_default(),
             Err(error) => chunk.failure = error.to_string(),
@@ -409,13 +409,13 @@ async fn import(call: Call) -> Reply {
             "importing from a URL is not supported: send the archive, with fromSrc=-",
         ));
     }
-    let first = v1::ImageChunk {
+    let first = wire::ImageChunk {
         name: call
             .param("repo")
             .map(|_| with_tag(&call, "repo"))
             .transpose()?
             .unwrap_or_default(),
-        settings: Some(v1::ImportSettings {
+        settings: Some(wire::ImportSettings {
             platform: platform(&call),
             message: call.text("message"),
             changes: call.params("changes").map(str::to_owned).collect(),
@@ -484,7 +484,7 @@ pub async fn save(call: Call) -> Reply {
     let names = call
         .params("names")
         .chain(Some(call.name.as_str()).filter(|it| !it.is_empty()));
-    let request = v1::SaveImagesRequest {
+    let request = wire::SaveImagesRequest {
         references: names.map(str::to_owned).collect(),
         platform: platform(&call),
     };
@@ -502,7 +502,7 @@ pub async fn save(call: Call) -> Reply {
 
 #[cfg(test)]
 mod tests {
-    use super::{glob, newest_first, v1};
+    use super::{glob, newest_first, wire};
 
     #[test]
     fn images_are_listed_newest_first() {
@@ -512,7 +512,7 @@ mod tests {
             "2025-01-01T11:00:00+02:00",
             "",
         ];
-        let mut images = [2, 3, 0, 1].map(|index| v1::NodeImage {
+        let mut images = [2, 3, 0, 1].map(|index| wire::NodeImage {
             created: sorted[index].to_owned(),
             ..Default::default()
         });

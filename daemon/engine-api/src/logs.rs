@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::task::Task;
-use skep_proto::wire::v1::logs_answer::What;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::logs_answer::What;
 
 use crate::error::{Error, Result};
 use crate::request::Call;
@@ -66,9 +66,9 @@ impl Format {
     }
 
     /// Appends a record as one frame; clients parse the prefix of each.
-    fn write(self, out: &mut Vec<u8>, record: &v1::LogRecord, source: &Attributes) {
+    fn write(self, out: &mut Vec<u8>, record: &wire::LogRecord, source: &Attributes) {
         let (channel, wanted) = match record.stream() {
-            v1::OutputStream::Stderr => (Channel::Stderr, self.stderr),
+            wire::OutputStream::Stderr => (Channel::Stderr, self.stderr),
             _ => (Channel::Stdout, self.stdout),
         };
         let mut prefix = String::new();
@@ -86,12 +86,12 @@ impl Format {
     }
 }
 
-fn range(call: &Call) -> Result<v1::LogRange> {
+fn range(call: &Call) -> Result<wire::LogRange> {
     let tail = match call.param("tail") {
         Some("all") => None,
         _ => call.number::<i64>("tail")?,
     };
-    Ok(v1::LogRange {
+    Ok(wire::LogRange {
         follow: call.flag("follow"),
         // A negative number means all.
         tail: tail.and_then(|it| u64::try_from(it).ok()),
@@ -100,7 +100,7 @@ fn range(call: &Call) -> Result<v1::LogRange> {
     })
 }
 
-pub fn has_tty(spec: Option<&v1::TaskSpec>) -> bool {
+pub fn has_tty(spec: Option<&wire::TaskSpec>) -> bool {
     spec.and_then(|it| it.container.as_ref())
         .is_some_and(|it| it.tty)
 }
@@ -122,7 +122,7 @@ pub async fn of_task(call: Call) -> Reply {
 }
 
 async fn of_cluster(call: Call, id: String, tasks: bool, format: Format) -> Reply {
-    let request = v1::LogsRequest {
+    let request = wire::LogsRequest {
         references: vec![id],
         range: Some(range(&call)?),
         tasks,
@@ -141,7 +141,7 @@ async fn of_cluster(call: Call, id: String, tasks: bool, format: Format) -> Repl
 
 /// Sends the records of several tasks. As in Docker, logs that are unavailable are an error after all others.
 async fn relay(
-    mut responses: Responses<v1::LogsAnswer>,
+    mut responses: Responses<wire::LogsAnswer>,
     format: Format,
     sink: &Sink,
 ) -> Result<()> {
@@ -193,7 +193,7 @@ async fn relay(
 pub async fn of_container(call: Call) -> Reply {
     let (container, details) = containers::get(&call).await?;
     let format = Format::of(&call, has_tty(details.spec.as_ref()))?;
-    let request = v1::ContainerLogsRequest {
+    let request = wire::ContainerLogsRequest {
         reference: container.id,
         range: Some(range(&call)?),
     };
@@ -222,9 +222,9 @@ mod tests {
 
     #[test]
     fn a_record_is_one_frame_with_its_prefix() {
-        let record = v1::LogRecord {
+        let record = wire::LogRecord {
             at_ns: 1_500_000_000,
-            stream: v1::OutputStream::Stderr.into(),
+            stream: wire::OutputStream::Stderr.into(),
             line: b"hi\n".to_vec(),
             attrs: [("tag", "a b,c=%20"), ("m", "line"), ("A", "")]
                 .map(|(k, v)| (k.into(), v.into()))

@@ -15,7 +15,7 @@ use skep_proto::network::{Network, Predefined};
 use skep_proto::node::Node;
 use skep_proto::standalone::{BRIDGE, find_bridge};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use crate::error::{Error, Result};
 use crate::models::{self, Created, NetworkMember, Pruned};
@@ -59,8 +59,8 @@ fn is_predefined(network: &Network) -> bool {
 }
 
 /// Returns the default bridge, or an attachable overlay on any node.
-async fn find(backend: &Backend, reference: &str) -> Result<v1::NetworkEntry> {
-    let request = v1::GetNetworkRequest {
+async fn find(backend: &Backend, reference: &str) -> Result<wire::NetworkEntry> {
+    let request = wire::GetNetworkRequest {
         reference: reference.to_owned(),
         ..Default::default()
     };
@@ -68,15 +68,15 @@ async fn find(backend: &Backend, reference: &str) -> Result<v1::NetworkEntry> {
 }
 
 /// Returns a network, and the entry that names its users if it is an overlay.
-async fn get(call: &Call) -> Result<(Network, v1::NetworkEntry)> {
+async fn get(call: &Call) -> Result<(Network, wire::NetworkEntry)> {
     if call.param("scope") != Some("swarm") {
         let mut own = Vec::from_iter(Predefined::ALL.map(Predefined::network));
         own.extend(bridges(&call.backend).await?.into_iter().map(|(it, _)| it));
         if let Some(found) = find_bridge(own.iter(), &call.name) {
-            return Ok((found.clone(), v1::NetworkEntry::default()));
+            return Ok((found.clone(), wire::NetworkEntry::default()));
         }
     }
-    let request = v1::GetNetworkRequest {
+    let request = wire::GetNetworkRequest {
         reference: call.name.clone(),
         ..Default::default()
     };
@@ -157,7 +157,7 @@ pub async fn inspect(call: Call) -> Reply {
         Err(error) if error.code != Some(tonic::Code::NotFound) => {
             let own = local(&call.backend).await?;
             let found = find_bridge(own.iter().map(|(it, _)| it), &call.name).ok_or(error)?;
-            (found.clone(), v1::NetworkEntry::default())
+            (found.clone(), wire::NetworkEntry::default())
         }
         found => found?,
     };
@@ -214,7 +214,7 @@ async fn services(
         let node: Node = wire::message(entry.node, "node")?;
         hosts.insert(node.id, node.address);
     }
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         ..Default::default()
     };
     let mut pages = backend.pages(rpc::LIST_TASKS, request);
@@ -259,7 +259,7 @@ pub async fn create(mut call: Call) -> Reply {
         if call.backend.is_for_stacks {
             return Err(crate::stack_routes::refusal("a bridge network"));
         }
-        let spec = v1::NetworkSpec::from(&spec);
+        let spec = wire::NetworkSpec::from(&spec);
         let response = call.backend.call(rpc::CREATE_BRIDGE, &spec).await;
         let id = wire::id::<NetworkId>(&response.map_err(conflict)?.id, "id")?;
         return created_with(id, &[]);
@@ -272,7 +272,7 @@ pub async fn create(mut call: Call) -> Reply {
             return Err(tonic::Status::failed_precondition(text).into());
         }
     }
-    let request = v1::CreateNetworkRequest {
+    let request = wire::CreateNetworkRequest {
         spec: Some((&spec).into()),
         ..Default::default()
     };
@@ -287,7 +287,7 @@ pub async fn create(mut call: Call) -> Reply {
 }
 
 async fn remove_one(backend: &Backend, network: &Network) -> Result<()> {
-    let request = v1::RemoveNetworkRequest {
+    let request = wire::RemoveNetworkRequest {
         reference: network.id.to_string(),
         ..Default::default()
     };
@@ -363,7 +363,8 @@ async fn local(backend: &Backend) -> Result<Vec<(Network, bool)>> {
         return Ok(Vec::new());
     }
     let entries = backend.query(rpc::LIST_BRIDGES).await?.networks;
-    let read = |it: v1::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
+    let read =
+        |it: wire::NetworkEntry| Ok((wire::message(it.network, "network")?, it.addresses > 0));
     entries.into_iter().map(read).collect()
 }
 
@@ -378,7 +379,7 @@ pub async fn connect(mut call: Call, connects: bool) -> Reply {
             used.network = network.id.to_string();
         }
     }
-    let request = v1::ConnectNetworkRequest {
+    let request = wire::ConnectNetworkRequest {
         container: fields.text("Container").unwrap_or_default(),
         endpoint: Some((&used).into()),
         force: fields.flag("Force"),

@@ -5,7 +5,7 @@ use serde_json::Value;
 use skep_docker::model::{Empty, Model, NodeSpec, to_json};
 use skep_docker::read::named;
 use skep_proto::node::{Availability, Node, Role};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::models::{NodePlugin, TlsInfo};
@@ -16,7 +16,7 @@ use crate::rpc::{self, Backend};
 use crate::swarm;
 
 /// `tls` is the cluster's. Clients compare a node's with it to follow a root rotation.
-fn shown(entry: &v1::NodeEntry, tls: &TlsInfo, access: Access) -> Result<Value> {
+fn shown(entry: &wire::NodeEntry, tls: &TlsInfo, access: Access) -> Result<Value> {
     let mut shown = skep_docker::node(entry).map_err(Error::internal)?;
     shown["UpdatedAt"] = shown["CreatedAt"].clone();
     let description = entry.node.as_ref().and_then(|it| it.description.as_ref());
@@ -75,7 +75,7 @@ pub async fn inspect(call: Call) -> Reply {
 async fn check_other_manager(backend: &Backend) -> Result<()> {
     let nodes = backend.query(rpc::LIST_NODES).await?.nodes;
     let specs = nodes.into_iter().filter_map(|it| it.node?.spec);
-    if specs.filter(|it| it.role() == v1::Role::Manager).count() < 2 {
+    if specs.filter(|it| it.role() == wire::Role::Manager).count() < 2 {
         return Err(Error::invalid(
             "attempting to demote the last manager of the swarm; first use: docker node promote NODE",
         ));
@@ -101,7 +101,10 @@ pub async fn update(mut call: Call) -> Reply {
             "Role and Availability are required; send the whole spec of the node",
         ));
     }
-    let roles = [("worker", v1::Role::Worker), ("manager", v1::Role::Manager)];
+    let roles = [
+        ("worker", wire::Role::Worker),
+        ("manager", wire::Role::Manager),
+    ];
     let requested = named(
         "Availability",
         &written.availability,
@@ -109,19 +112,19 @@ pub async fn update(mut call: Call) -> Reply {
     )?;
     let availability = match (requested, node.spec.availability) {
         // Both are shown as `drain`.
-        (v1::Availability::Drain, surge @ Availability::Surge) => surge.into(),
+        (wire::Availability::Drain, surge @ Availability::Surge) => surge.into(),
         (requested, _) => requested,
     };
-    let spec = v1::NodeSpec {
+    let spec = wire::NodeSpec {
         name: written.name.unwrap_or_default(),
         labels: written.labels,
         role: named("Role", &written.role, &roles)?.into(),
         availability: availability.into(),
     };
-    if node.spec.role == Role::Manager && spec.role() == v1::Role::Worker {
+    if node.spec.role == Role::Manager && spec.role() == wire::Role::Worker {
         check_other_manager(&call.backend).await?;
     }
-    let request = v1::UpdateNodeRequest {
+    let request = wire::UpdateNodeRequest {
         reference: node.id.to_string(),
         version: Some(version),
         spec: Some(spec),
@@ -135,7 +138,7 @@ pub async fn update(mut call: Call) -> Reply {
 }
 
 pub async fn remove(call: Call) -> Reply {
-    let request = v1::RemoveNodeRequest {
+    let request = wire::RemoveNodeRequest {
         reference: call.name.clone(),
         force: call.flag("force"),
         ..Default::default()

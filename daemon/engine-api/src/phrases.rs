@@ -2,7 +2,7 @@
 
 use http::StatusCode;
 use skep_proto::container_id;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Code;
 
 use crate::error::Error;
@@ -71,8 +71,8 @@ impl Phrase {
     }
 
     /// For an operation that the state of a container forbids.
-    pub fn wrong_state(container: &v1::ContainerEntry, operation: Operation) -> Self {
-        use v1::ContainerState::{Paused, Restarting, Running};
+    pub fn wrong_state(container: &wire::ContainerEntry, operation: Operation) -> Self {
+        use wire::ContainerState::{Paused, Restarting, Running};
 
         let id = container_id::for_docker(&container.id);
         let text = match (operation, container.state()) {
@@ -160,7 +160,7 @@ impl Phrase {
 /// Starts the error of a call to the managers with Docker's words, if this node is a manager that knows no leader.
 pub async fn without_leader(backend: &Backend, mut error: Error) -> Error {
     let lacks_leader =
-        |status: v1::StatusAnswer| rpc::is_manager(&status) && status.leader.is_none();
+        |status: wire::StatusAnswer| rpc::is_manager(&status) && status.leader.is_none();
     if error.code == Some(Code::Unavailable) && backend.status().await.is_ok_and(lacks_leader) {
         error.message = format!("{NO_LEADER} {}", error.message);
     }
@@ -168,7 +168,7 @@ pub async fn without_leader(backend: &Backend, mut error: Error) -> Error {
 }
 
 /// Returns the message for an exec process that could not be started.
-pub fn exec_failure(failure: &v1::ExecFailure) -> String {
+pub fn exec_failure(failure: &wire::ExecFailure) -> String {
     let cause = match failure.code {
         127 => "executable file not found in $PATH: ",
         _ => "",
@@ -222,7 +222,7 @@ mod tests {
     #[test]
     fn a_conflict_starts_with_the_state_of_the_container() {
         use Operation::{Exec, Other, Pause, Remove, Start, Unpause};
-        use v1::ContainerState::{Exited, Paused, Running};
+        use wire::ContainerState::{Exited, Paused, Running};
 
         for (operation, state, expected) in [
             (Pause, Paused, "container z is already paused: advice"),
@@ -239,7 +239,7 @@ mod tests {
             (Start, Exited, "advice"),
             (Remove, Exited, "advice"),
         ] {
-            let container = v1::ContainerEntry {
+            let container = wire::ContainerEntry {
                 id: "z".to_owned(),
                 name: "web".to_owned(),
                 state: state.into(),

@@ -12,7 +12,7 @@ use serde_json::Value;
 use skep_docker::DockerFields;
 use skep_docker::read::ApiVersion;
 use skep_proto::limits::REQUEST;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cache::Caches;
 use crate::error::{Error, Result};
@@ -174,7 +174,7 @@ impl Call {
     }
 
     /// As in Docker, a header that cannot be read is no login. Clients send a placeholder with an anonymous push.
-    pub fn registry_auth(&self) -> Result<Option<v1::RegistryAuth>> {
+    pub fn registry_auth(&self) -> Result<Option<wire::RegistryAuth>> {
         let header = self.json_header("X-Registry-Auth").unwrap_or_default();
         login(&mut DockerFields::new(header))
     }
@@ -187,7 +187,7 @@ pub fn registry(address: &str) -> String {
 }
 
 /// Reads Docker's `AuthConfig`; `None` if it has no credentials.
-pub fn login(fields: &mut DockerFields) -> Result<Option<v1::RegistryAuth>> {
+pub fn login(fields: &mut DockerFields) -> Result<Option<wire::RegistryAuth>> {
     if fields.text("RegistryToken").is_some() {
         return Err(Error::invalid(
             "registrytoken is not supported; use a password or an identity token",
@@ -200,7 +200,7 @@ pub fn login(fields: &mut DockerFields) -> Result<Option<v1::RegistryAuth>> {
         .and_then(|it| String::from_utf8(it).ok())
         .unwrap_or_default();
     let (username, password) = both.split_once(':').unwrap_or_default();
-    let auth = v1::RegistryAuth {
+    let auth = wire::RegistryAuth {
         username: fields
             .text("Username")
             .unwrap_or_else(|| username.to_owned()),
@@ -209,7 +209,7 @@ pub fn login(fields: &mut DockerFields) -> Result<Option<v1::RegistryAuth>> {
             .unwrap_or_else(|| password.to_owned()),
         identity_token: fields.text("IdentityToken").unwrap_or_default(),
     };
-    Ok(Some(auth).filter(|it| *it != v1::RegistryAuth::default()))
+    Ok(Some(auth).filter(|it| *it != wire::RegistryAuth::default()))
 }
 
 /// Parses `SECONDS[.FRACTION]`.

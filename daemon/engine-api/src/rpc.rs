@@ -9,7 +9,7 @@ use http::{Extensions, StatusCode};
 use prost::Message;
 pub use skep_client::rpc::*;
 use skep_client::{Client, Method, Page, PagedRequest, RpcError, Streamed};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::service::Routes;
 
 use crate::error::{Error, Result};
@@ -46,8 +46,8 @@ pub fn decode<T: Message + Default>(bytes: Bytes) -> Result<T> {
 }
 
 /// A request for one object, by name, ID or ID prefix.
-pub fn get(reference: &str) -> v1::GetRequest {
-    v1::GetRequest {
+pub fn get(reference: &str) -> wire::GetRequest {
+    wire::GetRequest {
         reference: reference.to_owned(),
         read: None,
     }
@@ -117,8 +117,8 @@ impl Backend {
     }
 
     /// Returns the status of this node.
-    pub fn status(&self) -> BoxFuture<'_, Result<v1::StatusAnswer>> {
-        self.call(STATUS, &v1::StatusRequest {})
+    pub fn status(&self) -> BoxFuture<'_, Result<wire::StatusAnswer>> {
+        self.call(STATUS, &wire::StatusRequest {})
     }
 
     fn translated<T: Send + 'static>(
@@ -145,7 +145,7 @@ impl Backend {
             let phrase = match self.status().await {
                 Err(failure) => return failure,
                 Ok(status) if is_manager(&status) => return error,
-                Ok(status) if status.state() == v1::LocalState::Locked => {
+                Ok(status) if status.state() == wire::LocalState::Locked => {
                     "Swarm is encrypted and needs to be unlocked before it can be used"
                 }
                 Ok(_) => "This node is not a swarm manager",
@@ -174,6 +174,6 @@ impl<T> Pages<T> {
 }
 
 /// Whether the node serves the cluster's API.
-pub fn is_manager(status: &v1::StatusAnswer) -> bool {
-    status.state() == v1::LocalState::Active && status.role() == v1::Role::Manager
+pub fn is_manager(status: &wire::StatusAnswer) -> bool {
+    status.state() == wire::LocalState::Active && status.role() == wire::Role::Manager
 }

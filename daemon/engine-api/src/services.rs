@@ -15,7 +15,7 @@ use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{Mode, ServiceSpec};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
@@ -135,7 +135,7 @@ pub async fn listed(call: &Call, entries: &[ServiceEntry]) -> Result<Vec<Arc<Lis
             Some(networks) => networks,
             None => networks.insert(Networks::read(&call.backend).await?),
         };
-        let service = Service::try_from(rpc::decode::<v1::Service>(entry.service.clone())?)?;
+        let service = Service::try_from(rpc::decode::<wire::Service>(entry.service.clone())?)?;
         let json = shown(&service, networks, access, Defaults::Omitted).to_string();
         let bytes = json.len();
         let listed = Listed {
@@ -246,7 +246,7 @@ pub async fn create(mut call: Call) -> Reply {
     if spec.name.is_empty() {
         spec.name = format!("service_{:08x}", rand::random::<u32>());
     }
-    let mut request = v1::CreateServiceRequest {
+    let mut request = wire::CreateServiceRequest {
         spec: Some((&spec).into()),
         registry_auth: call.registry_auth()?,
         no_resolve_image: !resolves(&spec),
@@ -297,7 +297,7 @@ async fn roll_back(backend: &Backend, service: &Service) -> Result<Vec<String>> 
             service.id
         ))
     };
-    let request = v1::RollbackServiceRequest {
+    let request = wire::RollbackServiceRequest {
         to: Some(service.before_last_request().ok_or_else(missing)?.number),
         why: ROLLBACK.to_owned(),
         reference: service.id.to_string(),
@@ -320,15 +320,15 @@ async fn replace(call: &Call, service: &Service, json: Value) -> Result<Vec<Stri
         return Err(Error::unsupported("service mode change is not allowed"));
     }
     let from = match call.param("registryAuthFrom") {
-        None | Some("spec") => v1::RegistryAuthFrom::Spec,
-        Some("previous-spec") => v1::RegistryAuthFrom::PreviousSpec,
+        None | Some("spec") => wire::RegistryAuthFrom::Spec,
+        Some("previous-spec") => wire::RegistryAuthFrom::PreviousSpec,
         Some(_) => {
             return Err(Error::invalid(
                 "registryAuthFrom: use spec or previous-spec",
             ));
         }
     };
-    let mut request = v1::UpdateServiceRequest {
+    let mut request = wire::UpdateServiceRequest {
         client_level: skep_proto::level::KNOWN,
         reference: service.id.to_string(),
         revision: Some(service.revision),
@@ -363,9 +363,9 @@ async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
     if failed.is_some()
         && failed == failed_rollout(&cluster::service(backend, &service.id.to_string()).await?)
     {
-        let request = v1::ChangeRolloutRequest {
+        let request = wire::ChangeRolloutRequest {
             reference: service.id.to_string(),
-            action: v1::RolloutAction::Resume.into(),
+            action: wire::RolloutAction::Resume.into(),
             ..Default::default()
         };
         backend.call(rpc::CHANGE_ROLLOUT, &request).await?;
@@ -374,7 +374,7 @@ async fn retry_rollout(backend: &Backend, service: &Service) -> Result<()> {
 }
 
 pub async fn remove(call: Call) -> Reply {
-    let request = v1::RemoveServiceRequest {
+    let request = wire::RemoveServiceRequest {
         reference: call.name.clone(),
         ..Default::default()
     };

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use skep_client::Prune;
 use skep_docker::read::{self, Reader, finish_body};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use skep_proto::{container_id, unit};
 
 use crate::containers;
@@ -41,7 +41,7 @@ pub async fn create(mut call: Call) -> Reply {
     let json = call.json().await?;
     let mut reader = Reader::new(call.version);
     let mut spec = read::standalone(&mut reader, json)?;
-    let mut request = v1::CreateContainerRequest {
+    let mut request = wire::CreateContainerRequest {
         name: call.text("name").trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),
         platform: call.text("platform"),
@@ -68,9 +68,9 @@ pub async fn create(mut call: Call) -> Reply {
     })
 }
 
-fn started(response: Result<v1::StartContainerAnswer>) -> Reply {
+fn started(response: Result<wire::StartContainerAnswer>) -> Reply {
     let response = response.map_err(conflict)?;
-    let Some(v1::ExecFailure { code, reason }) = response.failure else {
+    let Some(wire::ExecFailure { code, reason }) = response.failure else {
         return changed(!response.was_running);
     };
     // `docker run` takes its exit code from these words.
@@ -94,14 +94,14 @@ pub async fn start(call: Call) -> Reply {
     }
     let (container, _) = containers::get(&call).await?;
     let phrase = Phrase::wrong_state(&container, Operation::Start);
-    let request = v1::StartContainerRequest {
+    let request = wire::StartContainerRequest {
         reference: container.id,
     };
     let response = call.backend.call(rpc::START_CONTAINER, &request).await;
     started(response).map_err(|error| phrase.start(error))
 }
 
-async fn stop_request(call: &Call) -> Result<v1::StopContainerRequest> {
+async fn stop_request(call: &Call) -> Result<wire::StopContainerRequest> {
     let signal = call.param("signal").map(unit::signal).transpose();
     // A negative timeout never ends.
     let millis = |seconds: i64| {
@@ -109,7 +109,7 @@ async fn stop_request(call: &Call) -> Result<v1::StopContainerRequest> {
             .unwrap_or(u64::MAX)
             .saturating_mul(1000)
     };
-    Ok(v1::StopContainerRequest {
+    Ok(wire::StopContainerRequest {
         signal: signal.map_err(Error::invalid)?,
         timeout_ms: call.number::<i64>("t")?.map(millis),
         reference: id(call).await?,
@@ -133,7 +133,7 @@ pub async fn remove(call: Call) -> Reply {
     }
     let (container, _) = containers::get(&call).await?;
     let phrase = Phrase::wrong_state(&container, Operation::Remove);
-    let request = v1::RemoveContainerRequest {
+    let request = wire::RemoveContainerRequest {
         reference: container.id,
         force: call.flag("force"),
         volumes: call.flag("v"),
@@ -145,7 +145,7 @@ pub async fn remove(call: Call) -> Reply {
 
 pub async fn rename(call: Call) -> Reply {
     let (container, _) = containers::get(&call).await?;
-    let request = v1::RenameContainerRequest {
+    let request = wire::RenameContainerRequest {
         reference: container.id,
         name: call.text("name").trim_start_matches('/').to_owned(),
     };
@@ -166,7 +166,7 @@ pub async fn update(mut call: Call) -> Reply {
     let mut reader = Reader::new(call.version);
     let mut resources = read::resource_update(&mut reader, &mut fields)?;
     finish_body(fields, &FIXED)?;
-    let mut request = v1::UpdateContainerRequest {
+    let mut request = wire::UpdateContainerRequest {
         reference: id(&call).await?,
         restart: if is_given { restart } else { String::new() },
         resources: Some((&resources).into()),
@@ -190,7 +190,7 @@ pub async fn resize(call: Call) -> Reply {
     let size = exec::requested_size(&call)?;
     let (container, _) = containers::get(&call).await?;
     let phrase = Phrase::wrong_state(&container, Operation::Other);
-    let request = v1::ResizeContainerRequest {
+    let request = wire::ResizeContainerRequest {
         size: Some(size),
         reference: container.id,
     };
@@ -207,16 +207,16 @@ pub async fn resize(call: Call) -> Reply {
 /// Sends the headers at once: a client starts the container only when it knows that it waits.
 pub async fn wait(call: Call) -> Reply {
     let condition = match call.param("condition") {
-        None | Some("not-running") => v1::WaitCondition::Unspecified,
-        Some("next-exit") => v1::WaitCondition::NextExit,
-        Some("removed") => v1::WaitCondition::Removed,
+        None | Some("not-running") => wire::WaitCondition::Unspecified,
+        Some("next-exit") => wire::WaitCondition::NextExit,
+        Some("removed") => wire::WaitCondition::Removed,
         Some(other) => {
             return Err(Error::invalid(format!(
                 "condition: \"{other}\" is not not-running, next-exit or removed"
             )));
         }
     };
-    let request = v1::WaitContainerRequest {
+    let request = wire::WaitContainerRequest {
         reference: id(&call).await?,
         condition: condition.into(),
     };

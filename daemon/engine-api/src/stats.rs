@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use skep_docker::nanoseconds;
-use skep_proto::wire::{v1, v2};
-use skep_proto::{container_id, message};
+use skep_proto::container_id;
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::models::{self, CpuStats, CpuUsage, Stats};
@@ -24,7 +24,7 @@ struct CpuSample {
     used: Duration,
     /// Of the machine.
     uptime: Duration,
-    details: v2::GetCountersResponse,
+    details: wire::GetCountersResponse,
 }
 
 fn uptime() -> Result<Duration> {
@@ -55,8 +55,8 @@ impl Counters {
 
     fn sample(
         &mut self,
-        stats: &v1::ContainerStats,
-        details: v2::GetCountersResponse,
+        stats: &wire::ContainerStats,
+        details: wire::GetCountersResponse,
         uptime: Duration,
     ) -> Stats {
         // A container that has exited reports no time.
@@ -101,7 +101,10 @@ impl Counters {
     }
 }
 
-fn network(stats: &v1::ContainerStats, details: &v2::GetCountersResponse) -> models::NetworkStats {
+fn network(
+    stats: &wire::ContainerStats,
+    details: &wire::GetCountersResponse,
+) -> models::NetworkStats {
     let received = details.received.unwrap_or_default();
     let sent = details.sent.unwrap_or_default();
     models::NetworkStats {
@@ -122,7 +125,7 @@ pub async fn stream(call: Call) -> Reply {
         return Err(Error::invalid("one-shot needs stream=false"));
     }
     let (container, _) = containers::get(&call).await?;
-    let request = v1::ContainerStatsRequest {
+    let request = wire::ContainerStatsRequest {
         references: vec![container.id.clone()],
         once,
     };
@@ -134,10 +137,11 @@ pub async fn stream(call: Call) -> Reply {
         read: "0001-01-01T00:00:00Z".into(),
     };
     let mut responses = call.backend.stream(rpc::STATS, &request).await?;
-    let wanted = message!(v2::GetCountersRequest {
-        reference: container.id.clone()
-    });
-    let exited = v1::ContainerStats {
+    let wanted = wire::GetCountersRequest {
+        reference: container.id.clone(),
+        ..Default::default()
+    };
+    let exited = wire::ContainerStats {
         id: container.id,
         name: container.name,
         ..Default::default()
@@ -178,7 +182,7 @@ mod tests {
             read: String::new(),
         };
         let mut sample = |used_ms: u64, uptime_s| {
-            let stats = v1::ContainerStats {
+            let stats = wire::ContainerStats {
                 cpu_time_ns: Some(used_ms * 1_000_000),
                 ..Default::default()
             };

@@ -11,7 +11,7 @@ use skep_docker::{DockerFields, nanoseconds};
 use skep_proto::cluster::{ClusterSpec, KEPT_ENTRIES, SNAPSHOT_INTERVAL};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::{Node, NodeState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::host::Addresses;
@@ -38,7 +38,7 @@ pub fn tls_info(root: &[u8]) -> Result<TlsInfo> {
     })
 }
 
-pub async fn cluster(backend: &Backend) -> Result<v1::ClusterEntry> {
+pub async fn cluster(backend: &Backend) -> Result<wire::ClusterEntry> {
     backend.query(rpc::GET_CLUSTER).await
 }
 
@@ -80,8 +80,8 @@ pub async fn inspect(call: Call) -> Reply {
     ok(&shown)
 }
 
-async fn join_tokens(backend: &Backend, rotate: Vec<i32>) -> Result<v1::JoinTokensAnswer> {
-    let request = v1::JoinTokensRequest {
+async fn join_tokens(backend: &Backend, rotate: Vec<i32>) -> Result<wire::JoinTokensAnswer> {
+    let request = wire::JoinTokensRequest {
         rotate,
         ..Default::default()
     };
@@ -135,10 +135,10 @@ fn addresses(fields: &mut DockerFields) -> Addresses {
     }
 }
 
-pub const AVAILABILITIES: [(&str, v1::Availability); 3] = [
-    ("active", v1::Availability::Active),
-    ("pause", v1::Availability::Pause),
-    ("drain", v1::Availability::Drain),
+pub const AVAILABILITIES: [(&str, wire::Availability); 3] = [
+    ("active", wire::Availability::Active),
+    ("pause", wire::Availability::Pause),
+    ("drain", wire::Availability::Drain),
 ];
 
 fn read_pool(fields: &mut DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<()> {
@@ -164,7 +164,7 @@ fn wrong_state(error: Error) -> Error {
 /// Fails if the node is in a cluster, with the words that scripts look for.
 async fn check_inactive(backend: &Backend) -> Result<()> {
     match backend.status().await?.state() {
-        v1::LocalState::Active => Err(Error::new(
+        wire::LocalState::Active => Err(Error::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "This node is already part of a swarm. To leave it, use: docker swarm leave",
         )),
@@ -186,7 +186,7 @@ async fn until_reported(backend: &Backend, node: &str) -> Result<()> {
 
 async fn set_data_path(backend: &Backend, address: Option<std::net::IpAddr>) -> Result<()> {
     if let Some(address) = address.map(wire::address_bytes) {
-        let request = v1::SetDataPathRequest { address };
+        let request = wire::SetDataPathRequest { address };
         backend.call(rpc::SET_DATA_PATH, &request).await?;
     }
     Ok(())
@@ -206,11 +206,11 @@ pub async fn init(mut call: Call) -> Reply {
     let addresses = call.host.addresses(addresses(&mut fields)).await?;
     // Outside a cluster there is nothing to recover, and Docker creates one.
     let force_new_cluster = fields.flag("ForceNewCluster")
-        && call.backend.status().await?.state() != v1::LocalState::Inactive;
+        && call.backend.status().await?.state() != wire::LocalState::Inactive;
     if !force_new_cluster {
         check_inactive(&call.backend).await?;
     }
-    let request = v1::InitRequest {
+    let request = wire::InitRequest {
         advertise: addresses.advertise.map(Into::into),
         // Clients always send a listen address, and a recovered manager keeps its own.
         listen: (!force_new_cluster).then(|| addresses.listen.into()),
@@ -251,7 +251,7 @@ pub async fn join(mut call: Call) -> Reply {
             "RemoteAddrs: the address of a manager is required",
         ));
     }
-    let request = v1::JoinClusterRequest {
+    let request = wire::JoinClusterRequest {
         token: fields.text("JoinToken").unwrap_or_default(),
         managers: addresses.managers.into_iter().map(Into::into).collect(),
         advertise: addresses.advertise.map(Into::into),
@@ -273,7 +273,7 @@ const MANAGER_LEAVES: &str = "You are attempting to leave the swarm on a node th
                               manager leaves, the cluster and all of its state are deleted";
 
 pub async fn leave(call: Call) -> Reply {
-    let request = v1::LeaveRequest {
+    let request = wire::LeaveRequest {
         force: call.flag("force"),
     };
     // `skep swarm leave` takes a manager out safely. Those who use Docker's clients rely on the refusal.
@@ -286,8 +286,8 @@ pub async fn leave(call: Call) -> Reply {
 
     let status = call.backend.status().await?;
     let text = match status.state() {
-        v1::LocalState::Inactive => "This node is not part of a swarm",
-        v1::LocalState::Locked => "Swarm is encrypted and locked",
+        wire::LocalState::Inactive => "This node is not part of a swarm",
+        wire::LocalState::Locked => "Swarm is encrypted and locked",
         _ => return Err(wrong_state(error)),
     };
     Err(Phrase::unavailable(text).start(wrong_state(error)))
@@ -296,7 +296,7 @@ pub async fn leave(call: Call) -> Reply {
 /// Changes the settings that Docker's `Spec` sets. `autolock` turns the written value into the one to apply.
 async fn merge_spec(
     backend: &Backend,
-    current: v1::ClusterEntry,
+    current: wire::ClusterEntry,
     fields: DockerFields,
     autolock: impl FnOnce(Option<bool>) -> Option<bool>,
 ) -> Result<()> {
@@ -305,7 +305,7 @@ async fn merge_spec(
     let actions = read_spec(fields, &mut new)?;
     // Only changed settings are sent, so that a concurrent change of another one stays.
     let changed = |old: Duration, new: Duration| (old != new).then(|| wire::millis(new));
-    let request = v1::UpdateClusterRequest {
+    let request = wire::UpdateClusterRequest {
         heartbeat_ms: changed(old.heartbeat, new.heartbeat),
         down_after_ms: changed(old.down_after, new.down_after),
         certificate_expiry_ms: changed(old.certificate_expiry, new.certificate_expiry),
@@ -314,13 +314,13 @@ async fn merge_spec(
             .snapshot_interval
             .filter(|it| Some(*it) != old.snapshot_interval),
         kept_entries: new.kept_entries.filter(|it| Some(*it) != old.kept_entries),
-        labels: (new.labels != old.labels).then_some(v1::ClusterLabels { labels: new.labels }),
+        labels: (new.labels != old.labels).then_some(wire::ClusterLabels { labels: new.labels }),
         autolock: autolock(actions.autolock).filter(|it| *it != current.autolock),
         ..Default::default()
     };
     backend.call(rpc::UPDATE_CLUSTER, &request).await?;
     if actions.rotate_root.is_some() {
-        let request = v1::SwarmRootRequest {
+        let request = wire::SwarmRootRequest {
             rotate: true,
             force_rotate: actions.rotate_root,
             ..Default::default()
@@ -339,8 +339,8 @@ pub async fn update(mut call: Call) -> Reply {
     }
     merge_spec(backend, current, fields, |it| it).await?;
     let tokens = [
-        ("rotateWorkerToken", v1::Role::Worker),
-        ("rotateManagerToken", v1::Role::Manager),
+        ("rotateWorkerToken", wire::Role::Worker),
+        ("rotateManagerToken", wire::Role::Manager),
     ];
     let rotate = tokens.into_iter().filter(|(flag, _)| call.flag(flag));
     let rotate = rotate.map(|(_, role)| role.into()).collect();
@@ -352,7 +352,7 @@ pub async fn update(mut call: Call) -> Reply {
 }
 
 async fn key(backend: &Backend, rotate: bool) -> Result<String> {
-    let request = v1::UnlockKeyRequest {
+    let request = wire::UnlockKeyRequest {
         rotate,
         ..Default::default()
     };
@@ -367,13 +367,13 @@ pub async fn unlock_key(call: Call) -> Reply {
 pub async fn unlock(mut call: Call) -> Reply {
     let key = call.fields().await?.text("UnlockKey").unwrap_or_default();
     let status = match call.backend.status().await?.state() {
-        v1::LocalState::Locked => StatusCode::UNAUTHORIZED,
-        v1::LocalState::Active => StatusCode::CONFLICT,
+        wire::LocalState::Locked => StatusCode::UNAUTHORIZED,
+        wire::LocalState::Active => StatusCode::CONFLICT,
         _ => StatusCode::SERVICE_UNAVAILABLE,
     };
     let unlocked = call
         .backend
-        .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+        .call(rpc::UNLOCK, &wire::UnlockRequest { key })
         .await;
     unlocked.map_err(|error| match error.status.is_client_error() {
         true => Error { status, ..error },

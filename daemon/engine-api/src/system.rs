@@ -9,8 +9,8 @@ use skep_docker::model::{given, to_json};
 use skep_docker::read::ApiVersion;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
-use skep_proto::wire::successor::DescribeAnswer;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::DescribeAnswer;
 
 use crate::error::{Error, Result};
 use crate::models::{self, Peer, SwarmInfo};
@@ -37,20 +37,20 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long `info` waits for a leader. It must also work in a cluster without one.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn state_name(status: &v1::StatusAnswer) -> &'static str {
+fn state_name(status: &wire::StatusAnswer) -> &'static str {
     match status.state() {
-        v1::LocalState::Unspecified | v1::LocalState::Inactive => "inactive",
-        v1::LocalState::Pending => "pending",
-        v1::LocalState::Active => "active",
-        v1::LocalState::Error => "error",
-        v1::LocalState::Locked => "locked",
+        wire::LocalState::Unspecified | wire::LocalState::Inactive => "inactive",
+        wire::LocalState::Pending => "pending",
+        wire::LocalState::Active => "active",
+        wire::LocalState::Error => "error",
+        wire::LocalState::Locked => "locked",
     }
 }
 
 pub async fn ping(call: Call) -> Reply {
     let swarm = match tokio::time::timeout(STATUS_TIMEOUT, call.backend.status()).await {
         Ok(Ok(status)) if rpc::is_manager(&status) => "active/manager",
-        Ok(Ok(status)) if status.state() == v1::LocalState::Active => "active/worker",
+        Ok(Ok(status)) if status.state() == wire::LocalState::Active => "active/worker",
         Ok(status) => state_name(&status?),
         Err(_) => "pending",
     };
@@ -100,7 +100,7 @@ pub async fn version(call: Call) -> Reply {
     })
 }
 
-fn security_options(features: &[v1::Feature]) -> Vec<&'static str> {
+fn security_options(features: &[wire::Feature]) -> Vec<&'static str> {
     let apparmor = features.iter().filter(|it| it.name == "apparmor");
     apparmor
         .map(|_| "name=apparmor")
@@ -126,7 +126,7 @@ pub async fn info(call: Call) -> Reply {
     })
 }
 
-async fn node_info(call: Call, status: v1::StatusAnswer) -> Reply {
+async fn node_info(call: Call, status: wire::StatusAnswer) -> Reply {
     let machine = call.backend.query(rpc::DESCRIBE).await?;
     let mut swarm = swarm_info(&call.backend, &status).await?;
     if call.access != crate::Access::Full && !swarm.error.is_empty() {
@@ -182,7 +182,7 @@ async fn node_info(call: Call, status: v1::StatusAnswer) -> Reply {
     })
 }
 
-async fn swarm_info(backend: &Backend, status: &v1::StatusAnswer) -> Result<SwarmInfo> {
+async fn swarm_info(backend: &Backend, status: &wire::StatusAnswer) -> Result<SwarmInfo> {
     let node = status
         .node
         .as_ref()

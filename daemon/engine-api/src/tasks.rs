@@ -18,7 +18,7 @@ use skep_proto::network::Network;
 use skep_proto::service::PortBinding;
 use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::cache::Caches;
 use crate::cluster::{self, Networks};
@@ -88,7 +88,7 @@ impl Encoder {
         let json = match cache.get(self.access, &key) {
             Some(known) => known,
             None => {
-                let spec = TaskSpec::try_from(rpc::decode::<v1::TaskSpec>(message.clone())?)?;
+                let spec = TaskSpec::try_from(rpc::decode::<wire::TaskSpec>(message.clone())?)?;
                 let json = match service.and_then(|it| it.written.as_ref()) {
                     None => specs::task(skep_docker::task_spec(&spec), self.access),
                     Some(current) if current.task == spec => specs::task_as_written(spec, current),
@@ -111,7 +111,7 @@ impl Encoder {
         &mut self,
         backend: &Backend,
         task: &Task,
-        spec: Option<v1::TaskSpec>,
+        spec: Option<wire::TaskSpec>,
     ) -> Result<()> {
         let Some(spec) = spec else { return Ok(()) };
         self.add_spec(
@@ -149,7 +149,7 @@ impl Encoder {
             })
     }
 
-    fn write(&self, out: &mut Vec<u8>, task: &Task, ports: Vec<v1::PortBinding>) -> Result<()> {
+    fn write(&self, out: &mut Vec<u8>, task: &Task, ports: Vec<wire::PortBinding>) -> Result<()> {
         let ports = wire::list(ports, "ports")?;
         self.write_task(out, task, &ports).map_err(Error::internal)
     }
@@ -331,7 +331,7 @@ pub async fn list(call: Call) -> Reply {
     ])?;
     let states = TaskState::ALL.map(|it| it.to_string());
     filters.check("desired-state", &states.each_ref().map(String::as_str))?;
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         services: filters.values("service").to_vec(),
         nodes: filters.values("node").to_vec(),
         ..Default::default()
@@ -404,8 +404,8 @@ pub async fn encoded(call: &Call, reference: &str) -> Result<Vec<u8>> {
 }
 
 /// Returns the JSON of a container's task as far as its node knows it.
-pub async fn encoded_locally(call: &Call, container: &v1::ContainerEntry) -> Result<Vec<u8>> {
-    let request = v1::InspectContainerRequest {
+pub async fn encoded_locally(call: &Call, container: &wire::ContainerEntry) -> Result<Vec<u8>> {
+    let request = wire::InspectContainerRequest {
         reference: container.id.clone(),
     };
     let entry = call.backend.call(rpc::GET_LOCAL_TASK, &request).await?;

@@ -4,7 +4,7 @@ use http::StatusCode;
 use skep_client::Prune;
 use skep_docker::read::{ApiVersion, finish_body};
 use skep_proto::volume_plugin::{LOCAL, Scope};
-use skep_proto::wire::{successor, v1};
+use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::events;
@@ -13,7 +13,7 @@ use crate::request::{Call, rfc3339};
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend};
 
-pub fn shown(volume: &successor::Volume) -> Volume {
+pub fn shown(volume: &wire::Volume) -> Volume {
     let volume = volume.clone().without_driver_labels();
     Volume {
         name: volume.name,
@@ -52,7 +52,7 @@ fn not_found_if_invalid(error: Error) -> Error {
 }
 
 pub async fn inspect(call: Call) -> Reply {
-    let request = v1::GetVolumeRequest { name: call.name };
+    let request = wire::GetVolumeRequest { name: call.name };
     let volume = call.backend.call(rpc::GET_VOLUME, &request).await;
     ok(&shown(&volume.map_err(not_found_if_invalid)?))
 }
@@ -60,7 +60,7 @@ pub async fn inspect(call: Call) -> Reply {
 pub async fn create(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
     let driver = fields.text("Driver");
-    let request = successor::CreateVolumeRequest::new(
+    let request = wire::CreateVolumeRequest::new(
         fields.text("Name"),
         driver.as_deref().unwrap_or(LOCAL),
         fields.table("DriverOpts"),
@@ -80,7 +80,7 @@ pub async fn create(mut call: Call) -> Reply {
 }
 
 async fn delete(backend: &Backend, name: &str) -> Result<()> {
-    let request = v1::RemoveVolumeRequest {
+    let request = wire::RemoveVolumeRequest {
         name: name.to_owned(),
     };
     let removed = backend.call(rpc::REMOVE_VOLUME, &request).await;

@@ -11,8 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 /// Stands for a caller without a valid token. No user has a colon in the name.
 pub(crate) const ANONYMOUS: &str = "token:?";
@@ -325,7 +324,10 @@ impl Writer {
     }
 }
 
-pub(super) fn read(directory: &Path, query: &v2::AuditQuery) -> io::Result<Vec<v2::AuditEntry>> {
+pub(super) fn read(
+    directory: &Path,
+    query: &wire::AuditQuery,
+) -> io::Result<Vec<wire::AuditEntry>> {
     let before_ns = query.before_ns.unwrap_or(u64::MAX);
     let mut since_ns = query.since_ns;
     let mut found = BTreeMap::new();
@@ -360,14 +362,13 @@ pub(super) fn read(directory: &Path, query: &v2::AuditQuery) -> io::Result<Vec<v
         }
     }
 
-    let entries = found.into_values().rev().map(|entry| {
-        message!(v2::AuditEntry {
-            at_ns: entry.at_ns,
-            result: format!("{:?}", entry.result).to_lowercase(),
-            by: entry.by,
-            action: entry.action,
-            object: entry.object,
-        })
+    let entries = found.into_values().rev().map(|entry| wire::AuditEntry {
+        at_ns: entry.at_ns,
+        result: format!("{:?}", entry.result).to_lowercase(),
+        by: entry.by,
+        action: entry.action,
+        object: entry.object,
+        ..Default::default()
     });
     Ok(entries.collect())
 }
@@ -377,7 +378,15 @@ mod tests {
     use super::*;
 
     fn results(directory: &Path, limit: u32, before_ns: Option<u64>) -> Vec<String> {
-        let entries = read(directory, &message!(v2::AuditQuery { limit, before_ns })).unwrap();
+        let entries = read(
+            directory,
+            &wire::AuditQuery {
+                limit,
+                before_ns,
+                ..Default::default()
+            },
+        )
+        .unwrap();
         entries.into_iter().map(|entry| entry.result).collect()
     }
 
@@ -452,19 +461,33 @@ mod tests {
 
         for (mut query, expected) in [
             (
-                message!(v2::AuditQuery {
-                    by: "anna".to_owned()
-                }),
+                wire::AuditQuery {
+                    by: "anna".to_owned(),
+                    ..Default::default()
+                },
                 vec![1],
             ),
             (
-                message!(v2::AuditQuery {
-                    object: "web".to_owned()
-                }),
+                wire::AuditQuery {
+                    object: "web".to_owned(),
+                    ..Default::default()
+                },
                 vec![2, 1],
             ),
-            (message!(v2::AuditQuery { only_refused: true }), vec![2]),
-            (message!(v2::AuditQuery { since_ns: 2 }), vec![3, 2]),
+            (
+                wire::AuditQuery {
+                    only_refused: true,
+                    ..Default::default()
+                },
+                vec![2],
+            ),
+            (
+                wire::AuditQuery {
+                    since_ns: 2,
+                    ..Default::default()
+                },
+                vec![3, 2],
+            ),
         ] {
             query.limit = 9;
             let found = read(directory.path(), &query).unwrap();
@@ -498,7 +521,14 @@ mod tests {
 
         fs::remove_file(&path).unwrap();
         writer.catch_up(2);
-        let entries = read(&path, &message!(v2::AuditQuery { limit: 9 })).unwrap();
+        let entries = read(
+            &path,
+            &wire::AuditQuery {
+                limit: 9,
+                ..Default::default()
+            },
+        )
+        .unwrap();
         assert!(
             entries[0].object.starts_with("3 lines were lost"),
             "{entries:?}"

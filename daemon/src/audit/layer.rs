@@ -259,8 +259,7 @@ fn variant(path: &str, subject: &Subject) -> Option<&'static str> {
 mod tests {
     use prost::Message;
     use skep_manager::api::{CALLS, Permission};
-    use skep_proto::message;
-    use skep_proto::wire::v2;
+    use skep_proto::wire;
 
     use super::*;
 
@@ -268,17 +267,23 @@ mod tests {
     fn the_end_of_a_turn_and_a_rollback_have_their_own_actions() {
         let action_of = |path: &str, request: Vec<u8>| variant(path, &Subject::of(path, &request));
         for (step, expected) in [
-            (v2::TurnStep::Cancel, Some("end-turn")),
-            (v2::TurnStep::Extend, None),
+            (wire::TurnStep::Cancel, Some("end-turn")),
+            (wire::TurnStep::Extend, None),
         ] {
-            let request = message!(v2::AdvanceTurnRequest { step: step.into() });
+            let request = wire::AdvanceTurnRequest {
+                step: step.into(),
+                ..Default::default()
+            };
             assert_eq!(
                 action_of("/skep.v2.Maintenance/AdvanceTurn", request.encode_to_vec()),
                 expected
             );
         }
         for (rollback_to, expected) in [(Some(0), Some("rollback-stack")), (None, None)] {
-            let request = message!(v2::BeginReleaseRequest { rollback_to });
+            let request = wire::BeginReleaseRequest {
+                rollback_to,
+                ..Default::default()
+            };
             assert_eq!(
                 action_of("/skep.v2.Stacks/BeginRelease", request.encode_to_vec()),
                 expected

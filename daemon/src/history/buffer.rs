@@ -2,8 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::message;
-use skep_proto::wire::v2::{SilentNode, UsageBuffer, UsageHistory, UsagePoint, UsageQuery};
+use skep_proto::wire::{SilentNode, UsageBuffer, UsageHistory, UsagePoint, UsageQuery};
 
 /// The name of the machine's own series.
 pub(super) const MACHINE: &str = "";
@@ -126,12 +125,16 @@ pub(super) fn read(buffer: &UsageBuffer, query: &UsageQuery) -> UsageHistory {
             .is_some_and(|dropped_s| first.is_none_or(|point| point.start_s >= dropped_s));
     let reason =
         format!("it has run more than the {MAX_SERIES} services in a day that it keeps charts for");
-    let silent = Vec::from_iter(is_incomplete.then(|| message!(SilentNode { reason })));
-    message!(UsageHistory {
+    let silent = Vec::from_iter(is_incomplete.then(|| SilentNode {
+        reason,
+        ..Default::default()
+    }));
+    UsageHistory {
         silent,
         step_s: scale.step_s,
-        points
-    })
+        points,
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]
@@ -139,10 +142,11 @@ mod tests {
     use super::*;
 
     fn samples(names: &[&str], cpus: f32) -> BTreeMap<String, UsagePoint> {
-        let point = message!(UsagePoint {
+        let point = UsagePoint {
             cpus,
-            sampled_s: 20.0
-        });
+            sampled_s: 20.0,
+            ..Default::default()
+        };
         names
             .iter()
             .map(|name| ((*name).to_owned(), point))
@@ -157,9 +161,10 @@ mod tests {
         for (service, cpus) in [(MACHINE, 2.0), ("web", 0.5)] {
             let history = read(
                 &buffer,
-                &message!(UsageQuery {
-                    service: service.to_owned()
-                }),
+                &UsageQuery {
+                    service: service.to_owned(),
+                    ..Default::default()
+                },
             );
             assert_eq!(
                 Vec::from_iter(history.points.iter().map(|point| point.cpus)),
@@ -184,9 +189,10 @@ mod tests {
             (60, 288, MAX_SERIES)
         );
         for (service, notices) in [(MACHINE, 0), ("job900", 1)] {
-            let query = message!(UsageQuery {
-                service: service.to_owned()
-            });
+            let query = UsageQuery {
+                service: service.to_owned(),
+                ..Default::default()
+            };
             assert_eq!(read(&buffer, &query).silent.len(), notices);
         }
     }

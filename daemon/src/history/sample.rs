@@ -5,8 +5,7 @@ use std::fs::read_to_string;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use skep_proto::message;
-use skep_proto::wire::v2::{MachineLoad, UsagePoint};
+use skep_proto::wire::{MachineLoad, UsagePoint};
 use skep_runtime::runtime::Container;
 
 use super::buffer::MACHINE;
@@ -129,10 +128,11 @@ fn memory() -> MachineLoad {
         });
         kib.unwrap_or(0_u64) * 1024
     };
-    message!(MachineLoad {
+    MachineLoad {
         memory_total: bytes("MemTotal:"),
         memory_used: bytes("MemTotal:").saturating_sub(bytes("MemAvailable:")),
-    })
+        ..Default::default()
+    }
 }
 
 pub(super) fn machine_load(data_root: &Path) -> MachineLoad {

@@ -10,9 +10,9 @@ use skep_proto::channel::retrying_until;
 use skep_proto::ids::RequestId;
 use skep_proto::image::{BUILT_IN, Digest, Image};
 use skep_proto::service::Service;
+use skep_proto::wire;
 use skep_proto::wire::WireId;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire::control_client::ControlClient;
 use skep_worker::Worker;
 use tokio::time::{Instant, timeout_at};
 
@@ -192,7 +192,7 @@ impl Node {
             return Ok(());
         };
         let mut images = known.images.into_iter().filter_map(|entry| entry.image);
-        let is_preferred = |image: &v1::Image| image.name == name && image.named_by.is_none();
+        let is_preferred = |image: &wire::Image| image.name == name && image.named_by.is_none();
         let Some(mut image) = images.find(is_preferred) else {
             return Ok(());
         };
@@ -261,7 +261,7 @@ impl Node {
         let Some((control, known)) = self.cluster_names().await? else {
             return Ok(false);
         };
-        let fits = |entry: &v1::ImageEntry| {
+        let fits = |entry: &wire::ImageEntry| {
             let image = entry.image.as_ref().filter(|image| image.name == name);
             image.is_some_and(|image| match means {
                 NameTarget::This(digest) => image.digest == digest.0,
@@ -276,7 +276,7 @@ impl Node {
     }
 
     /// Returns the images of the cluster, and a client to change them, if this node is a manager.
-    async fn cluster_names(&self) -> anyhow::Result<Option<(Control, v1::ListImagesAnswer)>> {
+    async fn cluster_names(&self) -> anyhow::Result<Option<(Control, wire::ListImagesAnswer)>> {
         let is_manager = match &*self.phase.lock().await {
             Phase::Active(active) => active.manager.is_some(),
             Phase::Inactive | Phase::Locked(_) => false,
@@ -288,7 +288,11 @@ impl Node {
         let control = ControlClient::new(user_service);
         let known = crate::call::on_leader(|| {
             let mut control = control.clone();
-            async move { control.list_images(v1::ListImagesRequest::default()).await }
+            async move {
+                control
+                    .list_images(wire::ListImagesRequest::default())
+                    .await
+            }
         })
         .await?;
         Ok(Some((control, known)))
@@ -358,7 +362,7 @@ async fn services(control: &Control) -> anyhow::Result<Vec<Service>> {
         let mut control = control.clone().max_decoding_message_size(usize::MAX);
         async move {
             control
-                .list_services(v1::ListServicesRequest::default())
+                .list_services(wire::ListServicesRequest::default())
                 .await
         }
     });
@@ -368,8 +372,8 @@ async fn services(control: &Control) -> anyhow::Result<Vec<Service>> {
         .collect()
 }
 
-async fn put(control: &Control, image: v1::Image) -> anyhow::Result<()> {
-    let message = v1::PutImageRequest {
+async fn put(control: &Control, image: wire::Image) -> anyhow::Result<()> {
+    let message = wire::PutImageRequest {
         request: RequestId::new(rand::random()).to_bytes(),
         image: Some(image),
     };
@@ -382,7 +386,7 @@ async fn put(control: &Control, image: v1::Image) -> anyhow::Result<()> {
 }
 
 async fn forget(control: &Control, name: &str) -> anyhow::Result<()> {
-    let message = v1::ForgetImageRequest {
+    let message = wire::ForgetImageRequest {
         request: RequestId::new(rand::random()).to_bytes(),
         name: name.to_owned(),
     };

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use skep_proto::channel::has_address;
 use skep_proto::ids::RequestId;
-use skep_proto::wire::v1::control_client::ControlClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::control_client::ControlClient;
+use skep_proto::wire::{self, WireId};
 use skep_worker::Worker;
 
 use super::locked;
@@ -100,7 +100,7 @@ impl Node {
         let user_service = self.user_service.read().clone();
         let control =
             ControlClient::new(user_service.context("the manager is not running on this node")?);
-        let message = v1::RemoveManagerRequest {
+        let message = wire::RemoveManagerRequest {
             request: RequestId::new(rand::random()).to_bytes(),
             reference: membership.node.to_string(),
             force,

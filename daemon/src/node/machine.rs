@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxFlags, statx};
 use skep_manager::Manager;
-use skep_proto::wire::successor;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire;
+use skep_proto::wire::{self, WireId};
 use skep_runtime::apparmor;
 use skep_worker::exec::containers::Counts;
 use skep_worker::features::{self, Presence};
@@ -22,7 +22,7 @@ const MAX_FILES: usize = 1_000_000;
 
 impl Node {
     /// Returns the daemon's status.
-    pub async fn status(&self) -> v1::StatusAnswer {
+    pub async fn status(&self) -> wire::StatusAnswer {
         let hostname = resources::describe(&self.config.labels).hostname;
         let engine = skep_proto::version::full().to_owned();
         let phase = self.phase.lock().await;
@@ -30,8 +30,8 @@ impl Node {
             Phase::Active(active) => active,
             Phase::Locked(locked) => return locked_status(&locked.membership, engine, hostname),
             Phase::Inactive => {
-                let state = v1::LocalState::Inactive.into();
-                return v1::StatusAnswer {
+                let state = wire::LocalState::Inactive.into();
+                return wire::StatusAnswer {
                     state,
                     message: self.orphaned().unwrap_or_default(),
                     engine,
@@ -44,18 +44,18 @@ impl Node {
         let leader = active.manager.as_ref().and_then(Manager::leader);
         let managers = known_managers(membership);
         let (state, message) = match active.worker.cluster_info().borrow().removed {
-            true => (v1::LocalState::Error, REMOVED),
-            false => (v1::LocalState::Active, ""),
+            true => (wire::LocalState::Error, REMOVED),
+            false => (wire::LocalState::Active, ""),
         };
-        v1::StatusAnswer {
+        wire::StatusAnswer {
             state: state.into(),
             message: message.to_owned(),
             node: Some(membership.node.to_bytes()),
             cluster: Some(membership.cluster.to_bytes()),
-            role: v1::Role::from(active.identity.peer().role).into(),
-            advertise: Some(v1::Address::from(membership.advertise)),
-            listen: Some(v1::Address::from(membership.listen)),
-            managers: managers.into_iter().map(v1::Address::from).collect(),
+            role: wire::Role::from(active.identity.peer().role).into(),
+            advertise: Some(wire::Address::from(membership.advertise)),
+            listen: Some(wire::Address::from(membership.listen)),
+            managers: managers.into_iter().map(wire::Address::from).collect(),
             leader: leader.map(WireId::to_bytes),
             engine,
             hostname,
@@ -67,17 +67,17 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the daemon is shutting down.
-    pub async fn describe(&self) -> anyhow::Result<successor::DescribeAnswer> {
+    pub async fn describe(&self) -> anyhow::Result<wire::DescribeAnswer> {
         let described = resources::describe(&self.config.labels);
         let memory = described.usable_memory();
         let looked = tokio::task::spawn_blocking(|| {
             let features = features::features().into_iter();
-            let features = features.map(|feature| v1::Feature {
+            let features = features.map(|feature| wire::Feature {
                 name: feature.name.to_owned(),
                 present: feature.presence == Presence::Found,
             });
             // Its absence is no reason for a warning.
-            let apparmor = (apparmor::support() == apparmor::Support::On).then(|| v1::Feature {
+            let apparmor = (apparmor::support() == apparmor::Support::On).then(|| wire::Feature {
                 name: "apparmor".to_owned(),
                 present: true,
             });
@@ -92,7 +92,7 @@ impl Node {
             tokio::task::spawn_blocking(move || volumes.with_plugin_labels(&labels)).await?;
         let counts = self.counts().await?;
         let kernel = described.labels.get(resources::KERNEL);
-        Ok(skep_proto::message!(successor::DescribeAnswer {
+        Ok(wire::DescribeAnswer {
             data_root: self.config.data_root.display().to_string(),
             exec_root: self.config.exec_root.display().to_string(),
             kernel: kernel.cloned().unwrap_or_default(),
@@ -108,7 +108,8 @@ impl Node {
             running: counts.running,
             paused: counts.paused,
             stopped: counts.stopped,
-        }))
+            ..Default::default()
+        })
     }
 
     /// Describes the damaged images.
@@ -135,7 +136,7 @@ impl Node {
     ///
     /// # Errors
     /// Fails if the images or volumes cannot be read.
-    pub async fn stored(&self) -> anyhow::Result<v1::StoredAnswer> {
+    pub async fn stored(&self) -> anyhow::Result<wire::StoredAnswer> {
         let mut running = match self.phase.lock().await.worker() {
             None => BTreeSet::new(),
             Some(worker) => {
@@ -160,8 +161,8 @@ impl Node {
         let cache = tokio::task::spawn_blocking(move || crate::builds::cache(&store, &paths));
         let (build_cache, build_cache_entries) = cache.await?;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        Ok(v1::StoredAnswer {
-            images: Some(v1::Usage {
+        Ok(wire::StoredAnswer {
+            images: Some(wire::Usage {
                 total: number(images.images),
                 active: number(images.active),
                 bytes: images.bytes,
@@ -203,17 +204,17 @@ pub(super) fn why_no_manager(active: &Active) -> String {
 }
 
 /// Returns the status of a manager that is waiting for its unlock key.
-fn locked_status(membership: &Membership, engine: String, hostname: String) -> v1::StatusAnswer {
+fn locked_status(membership: &Membership, engine: String, hostname: String) -> wire::StatusAnswer {
     let managers = known_managers(membership);
-    v1::StatusAnswer {
-        state: v1::LocalState::Locked.into(),
+    wire::StatusAnswer {
+        state: wire::LocalState::Locked.into(),
         message: LOCKED.to_owned(),
         node: Some(membership.node.to_bytes()),
         cluster: Some(membership.cluster.to_bytes()),
-        role: v1::Role::Manager.into(),
-        advertise: Some(v1::Address::from(membership.advertise)),
-        listen: Some(v1::Address::from(membership.listen)),
-        managers: managers.into_iter().map(v1::Address::from).collect(),
+        role: wire::Role::Manager.into(),
+        advertise: Some(wire::Address::from(membership.advertise)),
+        listen: Some(wire::Address::from(membership.listen)),
+        managers: managers.into_iter().map(wire::Address::from).collect(),
         engine,
         hostname,
         ..Default::default()
@@ -222,7 +223,10 @@ fn locked_status(membership: &Membership, engine: String, hostname: String) -> v
 
 /// Returns the size of containers' writable layers and logs, in total and per container. Stopped containers count as
 /// reclaimable.
-fn containers(data_root: &Path, running: &BTreeSet<String>) -> (v1::Usage, BTreeMap<String, u64>) {
+fn containers(
+    data_root: &Path,
+    running: &BTreeSet<String>,
+) -> (wire::Usage, BTreeMap<String, u64>) {
     let mut bytes: BTreeMap<String, u64> = BTreeMap::new();
     let mut walk = SizeWalker::default();
     for below in ["containers", "images/rootfs", standalone::LOGS] {
@@ -231,7 +235,7 @@ fn containers(data_root: &Path, running: &BTreeSet<String>) -> (v1::Usage, BTree
             *bytes.entry(id.into_owned()).or_default() += walk.size(&path);
         }
     }
-    let mut usage = v1::Usage::default();
+    let mut usage = wire::Usage::default();
     for (id, size) in &bytes {
         count(&mut usage, *size, running.contains(id));
     }
@@ -239,8 +243,8 @@ fn containers(data_root: &Path, running: &BTreeSet<String>) -> (v1::Usage, BTree
 }
 
 /// Returns the size of the volumes, in total and per volume.
-fn sizes_of(volumes: &Volumes) -> anyhow::Result<(v1::Usage, BTreeMap<String, u64>)> {
-    let (mut usage, mut each) = (v1::Usage::default(), BTreeMap::new());
+fn sizes_of(volumes: &Volumes) -> anyhow::Result<(wire::Usage, BTreeMap<String, u64>)> {
+    let (mut usage, mut each) = (wire::Usage::default(), BTreeMap::new());
     let mut walk = SizeWalker::default();
     for volume in volumes.list()? {
         // The data of a plugin is elsewhere, and its mount may hang.
@@ -258,7 +262,7 @@ fn sizes_of(volumes: &Volumes) -> anyhow::Result<(v1::Usage, BTreeMap<String, u6
     Ok((usage, each))
 }
 
-fn count(usage: &mut v1::Usage, size: u64, active: bool) {
+fn count(usage: &mut wire::Usage, size: u64, active: bool) {
     usage.total = usage.total.saturating_add(1);
     usage.bytes = usage.bytes.saturating_add(size);
     if active {

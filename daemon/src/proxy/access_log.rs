@@ -9,10 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use skep_proto::message;
 use skep_proto::route::AccessRecord;
 use skep_proto::spec::LogDriver;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use skep_worker::LogSender;
 use tokio::task::JoinHandle;
 
@@ -27,26 +26,26 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Returns an empty page if the node has no proxy, or the proxy no log.
 pub(super) async fn read(
     socket: &Path,
-    query: v2::AccessLogQuery,
-) -> io::Result<v2::AccessLogPage> {
+    query: wire::AccessLogQuery,
+) -> io::Result<wire::AccessLogPage> {
     let from = query.from;
-    let command = message!(v2::ProxyCommand {
-        access_log: Some(query)
-    });
+    let command = wire::ProxyCommand {
+        access_log: Some(query),
+        ..Default::default()
+    };
     let page = skep_proxy::call(socket, &command)
         .await?
         .and_then(|status| status.access_log);
-    Ok(page.unwrap_or_else(|| {
-        message!(v2::AccessLogPage {
-            next: from,
-            end: from
-        })
+    Ok(page.unwrap_or_else(|| wire::AccessLogPage {
+        next: from,
+        end: from,
+        ..Default::default()
     }))
 }
 
 /// Sends the log until it is dropped.
 pub(super) struct Forwarder {
-    pub settings: v2::AccessLogSettings,
+    pub settings: wire::AccessLogSettings,
     stop: Arc<AtomicBool>,
     task: JoinHandle<()>,
 }
@@ -59,7 +58,7 @@ impl Drop for Forwarder {
 }
 
 impl Forwarder {
-    pub fn start(socket: PathBuf, settings: v2::AccessLogSettings) -> Self {
+    pub fn start(socket: PathBuf, settings: wire::AccessLogSettings) -> Self {
         let driver = LogDriver {
             name: settings.driver.clone(),
             options: settings.options.clone(),
@@ -114,10 +113,11 @@ async fn deliver(
     sender: &Arc<Mutex<LogSender>>,
     stop: &Arc<AtomicBool>,
 ) -> io::Result<(u64, bool)> {
-    let query = message!(v2::AccessLogQuery {
+    let query = wire::AccessLogQuery {
         from,
-        limit: PAGE_ENTRIES
-    });
+        limit: PAGE_ENTRIES,
+        ..Default::default()
+    };
     let page = read(socket, query).await?;
     if !page.entries.is_empty() {
         let (sender, stop, entries) = (sender.clone(), stop.clone(), page.entries);

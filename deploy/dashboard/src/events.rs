@@ -8,7 +8,7 @@ use serde_json::{Value, to_value};
 use skep_client::{Code, RpcError, rpc};
 use skep_deploy::client::Client;
 use skep_proto::event::{Action, Event, EventKind};
-use skep_proto::wire::v1::{self, events_answer::Answer, moment};
+use skep_proto::wire::{self, events_answer::Answer, moment};
 
 use crate::views;
 
@@ -104,8 +104,8 @@ impl RecentEvents {
     }
 
     async fn read(&self, client: &Client, since: &mut moment::Moment) -> Result<(), RpcError> {
-        let request = v1::EventsRequest {
-            since: Some(v1::Moment {
+        let request = wire::EventsRequest {
+            since: Some(wire::Moment {
                 moment: Some(*since),
             }),
             ..Default::default()

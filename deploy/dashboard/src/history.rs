@@ -5,9 +5,8 @@ use serde_json::{Value, to_value};
 use skep_client::{Code, rpc};
 use skep_deploy::client::Client;
 use skep_deploy::query;
-use skep_proto::message;
 use skep_proto::option::BackupOptions;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use crate::events::RecentEvents;
 use crate::views;
@@ -30,10 +29,11 @@ pub(crate) async fn of_service(client: &Client, reference: &str, last_hour: bool
     }
     usage(
         client,
-        message!(v2::UsageQuery {
+        wire::UsageQuery {
             service: service.id.to_string(),
-            last_hour
-        }),
+            last_hour,
+            ..Default::default()
+        },
         deploys,
     )
     .await
@@ -45,16 +45,17 @@ pub(crate) async fn of_node(
     last_hour: bool,
     events: &RecentEvents,
 ) -> Result<Value> {
-    let query = message!(v2::UsageQuery {
+    let query = wire::UsageQuery {
         node: reference.to_owned(),
-        last_hour
-    });
+        last_hour,
+        ..Default::default()
+    };
     usage(client, query, events.deploys_on(reference)).await
 }
 
 async fn usage(
     client: &Client,
-    query: v2::UsageQuery,
+    query: wire::UsageQuery,
     deploys: Vec<views::Deploy>,
 ) -> Result<Value> {
     let history = client
@@ -102,9 +103,10 @@ pub(crate) async fn backups(client: &Client, reference: &str) -> Result<Value> {
         return Ok(to_value(view)?);
     }
 
-    let request = message!(v2::ListBackupsRequest {
-        service: spec.name.clone()
-    });
+    let request = wire::ListBackupsRequest {
+        service: spec.name.clone(),
+        ..Default::default()
+    };
     match client.api().once().call(rpc::LIST_BACKUPS, &request).await {
         Ok(listed) => {
             view.newest.extend(

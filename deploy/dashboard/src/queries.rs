@@ -14,7 +14,7 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, v1, v2};
+use skep_proto::wire;
 
 use crate::{settings, views};
 
@@ -49,9 +49,10 @@ pub(crate) async fn status(client: &Client) -> Result<Value> {
 
 /// The status of each service by its ID; none from a manager of an older release.
 async fn service_statuses(client: &Client) -> Option<BTreeMap<String, String>> {
-    let request = skep_proto::message!(v2::GetStatusRequest {
-        service_statuses: true
-    });
+    let request = wire::GetStatusRequest {
+        service_statuses: true,
+        ..Default::default()
+    };
     let response = client
         .api()
         .once()
@@ -63,7 +64,7 @@ async fn service_statuses(client: &Client) -> Option<BTreeMap<String, String>> {
 
 /// The nodes, the services, and the tasks that have not stopped.
 pub(crate) async fn overview(client: &Client) -> Result<Value> {
-    let live = v1::ListTasksRequest {
+    let live = wire::ListTasksRequest {
         only_live: true,
         ..Default::default()
     };
@@ -72,7 +73,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
         client
             .api()
             .once()
-            .list_services(v1::ListServicesRequest::default()),
+            .list_services(wire::ListServicesRequest::default()),
         client.api().once().list_tasks(live),
         service_statuses(client),
     );
@@ -102,7 +103,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
     })?)
 }
 
-fn node(entry: v1::NodeEntry) -> Result<views::Node> {
+fn node(entry: wire::NodeEntry) -> Result<views::Node> {
     let node: Node = wire::message(entry.node, "node")?;
     let has = &node.description;
     let problems = HostProblem::read(&has.labels);
@@ -206,7 +207,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let entry = query::service_entry(client, reference).await?;
     let counts = (entry.running, entry.desired);
     let service = query::service_of(entry)?;
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         services: vec![service.id.to_string()],
         ..Default::default()
     };
@@ -318,7 +319,7 @@ fn error_or(task: &Task, other: &str) -> String {
 
 /// Explains a pending task; `None` if it is gone already.
 async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
-    let request = v1::GetRequest {
+    let request = wire::GetRequest {
         reference: task.id.to_string(),
         read: None,
     };
@@ -337,12 +338,12 @@ async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
 
 /// The newest log lines of a service, oldest first.
 pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
-    use v1::logs_answer::What;
-    let range = v1::LogRange {
+    use wire::logs_answer::What;
+    let range = wire::LogRange {
         tail: u64::try_from(LOG_LINES).ok(),
         ..Default::default()
     };
-    let request = v1::LogsRequest {
+    let request = wire::LogsRequest {
         references: vec![reference.to_owned()],
         range: Some(range),
         tasks: false,
@@ -451,7 +452,7 @@ pub(crate) async fn volumes(client: &Client) -> Result<Value> {
     Ok(to_value(volume_rows(&listed?))?)
 }
 
-fn volume_rows(listed: &v2::ListCopiesResponse) -> views::Volumes {
+fn volume_rows(listed: &wire::ListCopiesResponse) -> views::Volumes {
     let copies = listed.copies.iter().map(|copy| views::VolumeCopy {
         name: copy.name.clone(),
         node: copy.node.clone(),
@@ -481,14 +482,19 @@ fn volume_rows(listed: &v2::ListCopiesResponse) -> views::Volumes {
 mod tests {
     #[test]
     fn a_copy_has_the_status_that_the_command_line_shows() {
-        use skep_proto::{message, wire::v2};
-        let copy = message!(v2::VolumeCopy {
-            status: v2::CopyStatus::Outdated.into(),
-            users: vec![message!(v2::VolumeUser {
-                name: "db.1".to_owned()
-            })],
+        use skep_proto::wire;
+        let copy = wire::VolumeCopy {
+            status: wire::CopyStatus::Outdated.into(),
+            users: vec![wire::VolumeUser {
+                name: "db.1".to_owned(),
+                ..Default::default()
+            }],
+            ..Default::default()
+        };
+        let rows = super::volume_rows(&wire::ListCopiesResponse {
+            copies: vec![copy],
+            ..Default::default()
         });
-        let rows = super::volume_rows(&message!(v2::ListCopiesResponse { copies: vec![copy] }));
         let rows = serde_json::to_value(rows).unwrap();
         assert_eq!(rows["copies"][0]["status"], "outdated");
         assert_eq!(rows["copies"][0]["users"][0], "db.1");

@@ -7,8 +7,8 @@ use skep_client::{Code, RpcError, rpc};
 use skep_proto::ids::ServiceId;
 use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, PreUpdateJob, Service};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::logs_answer::What;
+use skep_proto::wire;
+use skep_proto::wire::logs_answer::What;
 
 use super::exit::RolloutResult;
 use crate::client::Client;
@@ -73,7 +73,7 @@ async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> Strin
         return attempts;
     }
 
-    let dry_run = v1::RollbackServiceRequest {
+    let dry_run = wire::RollbackServiceRequest {
         reference: name.to_owned(),
         only_try: true,
         ..Default::default()
@@ -174,7 +174,7 @@ fn last_failed(tasks: Vec<Task>, has_failed_update: impl Fn(&Task) -> bool) -> O
 }
 
 async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, RpcError> {
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         services: vec![service.to_string()],
         ..Default::default()
     };
@@ -190,9 +190,9 @@ async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, RpcE
 }
 
 async fn read_log(client: &Client, task: &Task) -> Result<String, RpcError> {
-    let request = v1::LogsRequest {
+    let request = wire::LogsRequest {
         references: vec![task.id.to_string()],
-        range: Some(v1::LogRange {
+        range: Some(wire::LogRange {
             tail: Some(LINES.into()),
             ..Default::default()
         }),

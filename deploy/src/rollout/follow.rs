@@ -9,7 +9,7 @@ use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Task, TaskState, TaskStatus};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::exit::RolloutResult;
 use super::fallback::{Fallback, RolloutSnapshot};
@@ -127,13 +127,13 @@ async fn until_final(
     deadline: Option<Instant>,
     show: &mut OnSnapshot<'_>,
 ) -> anyhow::Result<RolloutResult> {
-    let message = v1::WatchServiceRequest {
+    let message = wire::WatchServiceRequest {
         reference: service.to_owned(),
         rollout: Some(request.into()),
     };
     let removed = || RolloutResult::Superseded("the service was removed".to_owned());
     let (mut fallback, mut began) = (Fallback::new(request), None);
-    let mut last: Option<(v1::ServiceProgress, Snapshot)> = None;
+    let mut last: Option<(wire::ServiceProgress, Snapshot)> = None;
     loop {
         let stream = client.api().stream(rpc::WATCH_SERVICE, &message);
         let mut stream = match stream.await {
@@ -192,7 +192,7 @@ async fn until_final(
 
 /// Adds the error of the task that failed last: the snapshots of an older manager show only tasks that are to run.
 pub async fn with_last_error(client: &Client, service: &str, why: String) -> String {
-    let message = v1::ListTasksRequest {
+    let message = wire::ListTasksRequest {
         services: vec![service.to_owned()],
         ..Default::default()
     };
@@ -212,7 +212,7 @@ pub async fn with_last_error(client: &Client, service: &str, why: String) -> Str
 }
 
 fn read(
-    progress: &v1::ServiceProgress,
+    progress: &wire::ServiceProgress,
     fallback: &mut Fallback,
     now: Duration,
 ) -> anyhow::Result<Snapshot> {

@@ -11,7 +11,7 @@ use skep_client::rpc;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::{RolloutResult, Snapshot};
 use crate::client::Client;
@@ -65,7 +65,7 @@ impl ImageVolumeCheck {
 
             let call = client.api().once().call(
                 rpc::ANONYMOUS_VOLUMES,
-                &v1::AnonymousVolumesRequest {
+                &wire::AnonymousVolumesRequest {
                     service: id.to_string(),
                 },
             );

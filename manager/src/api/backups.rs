@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::v2::backups_server::Backups;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
+use skep_proto::wire::backups_server::Backups;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
@@ -38,8 +37,8 @@ type Operations<'a> = dyn Fn(&State) -> Result<Vec<Operation>, Status> + Sync + 
 impl Backups for Control {
     async fn configure_backups(
         &self,
-        request: Request<v2::ConfigureBackupsRequest>,
-    ) -> RpcResult<v2::ConfigureBackupsResponse> {
+        request: Request<wire::ConfigureBackupsRequest>,
+    ) -> RpcResult<wire::ConfigureBackupsResponse> {
         self.configure_repository(request.into_inner())
             .await
             .map(Response::new)
@@ -47,8 +46,8 @@ impl Backups for Control {
 
     async fn cancel_backup(
         &self,
-        request: Request<v2::CancelBackupRequest>,
-    ) -> RpcResult<v2::CancelBackupResponse> {
+        request: Request<wire::CancelBackupRequest>,
+    ) -> RpcResult<wire::CancelBackupResponse> {
         let message = request.into_inner();
         let cancel = |state: &State| {
             let mut name = message.service.clone();
@@ -61,13 +60,13 @@ impl Backups for Control {
             })?])
         };
         self.change_backups(&message.request, &cancel).await?;
-        Ok(Response::new(v2::CancelBackupResponse::default()))
+        Ok(Response::new(wire::CancelBackupResponse::default()))
     }
 
     async fn start_repository_check(
         &self,
-        request: Request<v2::StartRepositoryCheckRequest>,
-    ) -> RpcResult<v2::RepositoryCheck> {
+        request: Request<wire::StartRepositoryCheckRequest>,
+    ) -> RpcResult<wire::RepositoryCheck> {
         let message = request.into_inner();
         let start = |state: &State| {
             self.require_proven_backups(state)?;
@@ -85,8 +84,8 @@ impl Backups for Control {
 
     async fn get_repository_check(
         &self,
-        request: Request<v2::GetRepositoryCheckRequest>,
-    ) -> RpcResult<v2::RepositoryCheck> {
+        request: Request<wire::GetRepositoryCheckRequest>,
+    ) -> RpcResult<wire::RepositoryCheck> {
         let state = self.read_backups().await?;
         let mut response = describe_check(&state)?;
         if response.running && request.get_ref().with_progress {
@@ -97,8 +96,8 @@ impl Backups for Control {
 
     async fn start_backup(
         &self,
-        request: Request<v2::StartBackupRequest>,
-    ) -> RpcResult<v2::StartBackupResponse> {
+        request: Request<wire::StartBackupRequest>,
+    ) -> RpcResult<wire::StartBackupResponse> {
         let (state, message) = (self.read_backups().await?, request.into_inner());
         calls::settings(&state)?;
         let (mut name, mut warnings) = (CLUSTER.to_owned(), Vec::new());
@@ -118,17 +117,18 @@ impl Backups for Control {
             Ok(vec![runs::request(state, &name)])
         })
         .await?;
-        Ok(Response::new(message!(v2::StartBackupResponse {
+        Ok(Response::new(wire::StartBackupResponse {
             run: runs::requested_run(&self.store.stale(), &name),
             service: name,
             warnings,
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn get_backup_run(
         &self,
-        request: Request<v2::GetBackupRunRequest>,
-    ) -> RpcResult<v2::GetBackupRunResponse> {
+        request: Request<wire::GetBackupRunRequest>,
+    ) -> RpcResult<wire::GetBackupRunResponse> {
         let (state, message) = (self.read_backups().await?, request.into_inner());
         let record = state.backup_records().get(&message.service);
         let record =
@@ -147,7 +147,7 @@ impl Backups for Control {
                 && (record.active.is_some() || runs::is_state_due(&state, true))
         });
         let Some(run) = ended.filter(|_| !awaits_state) else {
-            let mut response = v2::GetBackupRunResponse::default();
+            let mut response = wire::GetBackupRunResponse::default();
             if message.with_progress {
                 let service = if awaits_state {
                     CLUSTER
@@ -170,18 +170,19 @@ impl Backups for Control {
             .parts
             .iter()
             .filter_map(|part| part.result.as_ref()?.as_ref().ok());
-        Ok(Response::new(message!(v2::GetBackupRunResponse {
+        Ok(Response::new(wire::GetBackupRunResponse {
             ended: true,
             warnings: failed.into_iter().chain(damage_warning(&state)).collect(),
             error: run.error.clone(),
             saved: saved.map(write_saved).collect(),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn list_backups(
         &self,
-        request: Request<v2::ListBackupsRequest>,
-    ) -> RpcResult<v2::ListBackupsResponse> {
+        request: Request<wire::ListBackupsRequest>,
+    ) -> RpcResult<wire::ListBackupsResponse> {
         let (state, _, listing) = self.read_repository().await?;
         let mut snapshots = listing.backups;
         let service = &request.get_ref().service;
@@ -202,24 +203,26 @@ impl Backups for Control {
                 .filter(|passed| state.is_backup_repository(&passed.repository))?;
             Some((
                 name.clone(),
-                message!(v2::BackupProof {
+                wire::BackupProof {
                     backup: passed.backup.clone(),
-                    time_ms: passed.ended.unix_millis()
-                }),
+                    time_ms: passed.ended.unix_millis(),
+                    ..Default::default()
+                },
             ))
         });
-        Ok(Response::new(message!(v2::ListBackupsResponse {
+        Ok(Response::new(wire::ListBackupsResponse {
             backups,
             unreadable: listing.unreadable,
             proofs: proofs.collect(),
-            warnings: damage_warning(&state).into_iter().collect()
-        })))
+            warnings: damage_warning(&state).into_iter().collect(),
+            ..Default::default()
+        }))
     }
 
     async fn remove_backups(
         &self,
-        request: Request<v2::RemoveBackupsRequest>,
-    ) -> RpcResult<v2::RemoveBackupsResponse> {
+        request: Request<wire::RemoveBackupsRequest>,
+    ) -> RpcResult<wire::RemoveBackupsResponse> {
         let (state, mut session, listing) = self.read_repository().await?;
         if calls::settings(&state)?.is_append_only {
             return Err(Status::failed_precondition(
@@ -256,13 +259,13 @@ impl Backups for Control {
         }
 
         self.backup_calls().remove(&mut session, ids).await?;
-        Ok(Response::new(v2::RemoveBackupsResponse::default()))
+        Ok(Response::new(wire::RemoveBackupsResponse::default()))
     }
 
     async fn start_restore(
         &self,
-        request: Request<v2::StartRestoreRequest>,
-    ) -> RpcResult<v2::StartRestoreResponse> {
+        request: Request<wire::StartRestoreRequest>,
+    ) -> RpcResult<wire::StartRestoreResponse> {
         let (message, id) = (request.get_ref(), request_id(&request.get_ref().request)?);
         let start_timeout = Duration::from_millis(message.start_timeout_ms);
         if !START_TIMEOUTS.contains(&start_timeout) {
@@ -306,7 +309,7 @@ impl Backups for Control {
             catalog::find(&listing.backups, &restore.backup).map_err(Status::not_found)?;
         let mut entry = write_entry(snapshot);
         entry.sources.clone_from(&restore.sources);
-        Ok(Response::new(message!(v2::StartRestoreResponse {
+        Ok(Response::new(wire::StartRestoreResponse {
             node: state.host(restore.node),
             age_ms: wall_time().unix_millis().saturating_sub(entry.time_ms),
             backup: Some(entry),
@@ -314,13 +317,14 @@ impl Backups for Control {
             warnings: warnings.unwrap_or_default(),
             node_reference: state.node_reference(restore.node),
             stored_as: restore.stored_as.clone(),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn get_restore(
         &self,
-        request: Request<v2::GetRestoreRequest>,
-    ) -> RpcResult<v2::GetRestoreResponse> {
+        request: Request<wire::GetRestoreRequest>,
+    ) -> RpcResult<wire::GetRestoreResponse> {
         let (state, id) = (
             self.read_backups().await?,
             request_id(&request.get_ref().id)?,
@@ -329,7 +333,7 @@ impl Backups for Control {
             .restores()
             .get(&id)
             .ok_or_else(|| Status::not_found("the restore is unknown"))?;
-        Ok(Response::new(message!(v2::GetRestoreResponse {
+        Ok(Response::new(wire::GetRestoreResponse {
             phase: write_phase(restore.phase),
             error: restore.error.clone(),
             node_down: state.is_down(restore.node),
@@ -341,13 +345,14 @@ impl Backups for Control {
             loading: restore
                 .dump
                 .is_some_and(|stage| stage != DumpStage::Preparing),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn cancel_restore(
         &self,
-        request: Request<v2::CancelRestoreRequest>,
-    ) -> RpcResult<v2::CancelRestoreResponse> {
+        request: Request<wire::CancelRestoreRequest>,
+    ) -> RpcResult<wire::CancelRestoreResponse> {
         let (state, reference) = (self.read_backups().await?, &request.get_ref().service);
         let service = service_and_slot(&state, reference)
             .map_or(reference.clone(), |(service, _)| service.spec.name.clone());
@@ -362,7 +367,7 @@ impl Backups for Control {
         };
         self.change_backups(&rand::random::<[u8; 16]>(), &cancel)
             .await?;
-        Ok(Response::new(v2::CancelRestoreResponse::default()))
+        Ok(Response::new(wire::CancelRestoreResponse::default()))
     }
 }
 
@@ -395,25 +400,26 @@ fn damage_warning(state: &State) -> Option<String> {
     ))
 }
 
-fn describe_check(state: &State) -> Result<v2::RepositoryCheck, Status> {
+fn describe_check(state: &State) -> Result<wire::RepositoryCheck, Status> {
     let found = state
         .backup_check()
         .filter(|check| check.is_running || check.is_cancelled || check.ended.unix_millis() > 0);
     let found =
         found.ok_or_else(|| Status::not_found("the present repository has not been checked"))?;
-    Ok(message!(v2::RepositoryCheck {
+    Ok(wire::RepositoryCheck {
         running: found.is_running,
         cancelled: found.is_cancelled,
         error: found.error.clone(),
-        parts: check::parts(found)
-    }))
+        parts: check::parts(found),
+        ..Default::default()
+    })
 }
 
 /// Returns the restore that a request asks for, and the warnings about it.
 fn plan_restore(
     state: &State,
     listing: &Listing,
-    message: &v2::StartRestoreRequest,
+    message: &wire::StartRestoreRequest,
     now: ClusterTime,
 ) -> Result<(Restore, Vec<String>), Status> {
     let refused = |reason| {

@@ -13,7 +13,7 @@ use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::NodeState;
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::time::WallTime;
-use skep_proto::wire::{self, WireId, successor, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
@@ -37,20 +37,22 @@ const MAX_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ENDPOINTS: usize = 64;
 
 type RpcResult<T> = Result<Response<T>, Status>;
-type DrillSnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::DrillPicture, Status>> + Send>>;
+type DrillSnapshotStream = Pin<Box<dyn Stream<Item = Result<wire::DrillPicture, Status>> + Send>>;
 
 fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
     read.map_err(|error| errors::malformed(&error))
 }
 
-fn drill_args(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
-    let (kind, variant) = match successor::DrillKind::try_from(message.kind) {
-        Ok(successor::DrillKind::Reboot) => (v1::DrillKind::Node.into(), Variant::Reboot),
-        Ok(successor::DrillKind::Pause) => (v1::DrillKind::Link.into(), Variant::Pause),
+fn drill_args(message: &wire::DrillRequest) -> Result<DrillArgs, Status> {
+    let (kind, variant) = match wire::DrillKind::try_from(message.kind) {
+        Ok(wire::DrillKind::Reboot) => (wire::DrillKind::Node.into(), Variant::Reboot),
+        Ok(wire::DrillKind::Pause) => (wire::DrillKind::Link.into(), Variant::Pause),
         _ => (message.kind, Variant::Plain),
     };
     Ok(DrillArgs {
-        kind: known(wire::enumeration::<v1::DrillKind, DrillKind>(kind, "kind"))?,
+        kind: known(wire::enumeration::<wire::DrillKind, DrillKind>(
+            kind, "kind",
+        ))?,
         variant,
         target: message.target.clone(),
         fill: message.fill.map(Into::into),
@@ -64,10 +66,10 @@ fn drill_args(message: &v1::DrillRequest) -> Result<DrillArgs, Status> {
 }
 
 #[tonic::async_trait]
-impl v1::drills_server::Drills for Control {
+impl wire::drills_server::Drills for Control {
     type WatchDrillStream = DrillSnapshotStream;
 
-    async fn plan_drill(&self, request: Request<v1::DrillRequest>) -> RpcResult<v1::DrillPlan> {
+    async fn plan_drill(&self, request: Request<wire::DrillRequest>) -> RpcResult<wire::DrillPlan> {
         let req = drill_args(&request.into_inner())?;
         let (state, options, drilled) = self.look_at_drill(&req).await?;
         let costs = self.with_facts(&state, |facts| {
@@ -84,13 +86,13 @@ impl v1::drills_server::Drills for Control {
 
     async fn begin_drill(
         &self,
-        request: Request<v1::DrillRequest>,
-    ) -> RpcResult<v1::BeginDrillAnswer> {
+        request: Request<wire::DrillRequest>,
+    ) -> RpcResult<wire::BeginDrillAnswer> {
         let message = request.into_inner();
         let id = known(wire::request_id(&message.request))?;
         let (drill, state, options, drilled) =
             self.create_drill(id, &drill_args(&message)?).await?;
-        Ok(Response::new(v1::BeginDrillAnswer {
+        Ok(Response::new(wire::BeginDrillAnswer {
             drill: Some((&*drill).into()),
             plan: Some(plan(&state, &options, drilled, Variant::of(&drill))),
         }))
@@ -98,7 +100,7 @@ impl v1::drills_server::Drills for Control {
 
     async fn watch_drill(
         &self,
-        request: Request<v1::WatchDrillRequest>,
+        request: Request<wire::WatchDrillRequest>,
     ) -> RpcResult<DrillSnapshotStream> {
         let id = known(wire::id::<DrillId>(&request.into_inner().id, "id"))?;
         self.read().await?;
@@ -107,32 +109,32 @@ impl v1::drills_server::Drills for Control {
 
     async fn end_drill(
         &self,
-        request: Request<v1::EndDrillRequest>,
-    ) -> RpcResult<v1::EndDrillAnswer> {
+        request: Request<wire::EndDrillRequest>,
+    ) -> RpcResult<wire::EndDrillAnswer> {
         let message = request.into_inner();
         let id = known(wire::request_id(&message.request))?;
         let reference = message.reference.as_deref();
         let ended = self
             .drill_ended(id, reference, message.verdict, message.report)
             .await?;
-        Ok(Response::new(v1::EndDrillAnswer {
+        Ok(Response::new(wire::EndDrillAnswer {
             drill: Some((&*ended).into()),
         }))
     }
 
     async fn list_drills(
         &self,
-        request: Request<v1::ListDrillsRequest>,
-    ) -> RpcResult<v1::ListDrillsAnswer> {
+        request: Request<wire::ListDrillsRequest>,
+    ) -> RpcResult<wire::ListDrillsAnswer> {
         let message = request.into_inner();
         let (state, drills) = self.drills_kept(message.reference.as_deref()).await?;
         let now = self.store.now();
-        let entries = drills.iter().map(|drill| v1::DrillEntry {
+        let entries = drills.iter().map(|drill| wire::DrillEntry {
             drill: Some((&**drill).into()),
             state: state_name(drill, now).to_owned(),
             node_name: name(&state, drill.node),
         });
-        Ok(Response::new(v1::ListDrillsAnswer {
+        Ok(Response::new(wire::ListDrillsAnswer {
             drills: entries.collect(),
         }))
     }
@@ -159,7 +161,7 @@ impl Control {
     async fn send_drill(
         &self,
         id: DrillId,
-        sender: &mpsc::Sender<Result<v1::DrillPicture, Status>>,
+        sender: &mpsc::Sender<Result<wire::DrillPicture, Status>>,
     ) -> Option<Status> {
         let (mut changes, mut live) = (self.store.watch(), self.live.watch());
         let mut last_sent = newest(&changes.borrow().state).map(|it| it.0);
@@ -190,7 +192,7 @@ impl Control {
         }
     }
 
-    fn drill_snapshot(&self, state: &State, drill: &Drill) -> v1::DrillPicture {
+    fn drill_snapshot(&self, state: &State, drill: &Drill) -> wire::DrillPicture {
         let seen = self.live.seen(Instant::now(), state.meta().looked);
         let services = drill.services.iter().filter_map(|id| state.service(*id));
         let networks: BTreeSet<_> = services
@@ -216,7 +218,7 @@ impl Control {
         let node_state = node.map_or(NodeState::Unknown, |node| node.status.state);
         let task = drill.task.and_then(|id| state.task(id));
         let late = behind(state, &seen, &networks);
-        v1::DrillPicture {
+        wire::DrillPicture {
             at_ms: wall_time().unix_millis(),
             drill: Some(drill.into()),
             node_state: node_state.to_string(),
@@ -240,8 +242,8 @@ fn name(state: &State, node: NodeId) -> String {
     found.map_or_else(|| node.to_string(), |it| it.description.hostname.clone())
 }
 
-fn touched(it: &AffectedService) -> v1::DrilledService {
-    v1::DrilledService {
+fn touched(it: &AffectedService) -> wire::DrilledService {
+    wire::DrilledService {
         id: it.id.to_bytes(),
         name: it.name.clone(),
         desired: it.desired,
@@ -255,9 +257,9 @@ fn plan(
     options: &DrillOptions,
     drilled: DrillImpact,
     variant: Variant,
-) -> v1::DrillPlan {
-    v1::DrillPlan {
-        kind: v1::DrillKind::from(options.kind).into(),
+) -> wire::DrillPlan {
+    wire::DrillPlan {
+        kind: wire::DrillKind::from(options.kind).into(),
         node: drilled.node.to_bytes(),
         node_name: name(state, drilled.node),
         steps: variant.steps(state, options, &drilled),
@@ -272,7 +274,7 @@ fn plan(
 
 /// Returns the endpoints at which to probe the services during the drill: on every node that is up, except one that is
 /// cut off.
-fn endpoints(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<v1::DrillDoor> {
+fn endpoints(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Vec<wire::DrillDoor> {
     let there = |id: NodeId| !options.kind.cuts() || id != drilled.node;
     let up = |state| state == NodeState::Up;
     let up = state
@@ -289,7 +291,7 @@ fn endpoints(state: &State, options: &DrillOptions, drilled: &DrillImpact) -> Ve
             ports.map(move |port| (service, port.published))
         });
     let all = ports.flat_map(|(service, port)| {
-        nodes.iter().map(move |node| v1::DrillDoor {
+        nodes.iter().map(move |node| wire::DrillDoor {
             service: service.spec.name.clone(),
             node_name: node.description.hostname.clone(),
             address: Some(std::net::SocketAddr::new(node.address, port).into()),

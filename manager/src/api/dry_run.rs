@@ -11,7 +11,7 @@ use skep_proto::login::Logins;
 use skep_proto::network::NetworkSpec;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::{self, WireError};
 use tonic::{Code, Status, Streaming};
 
 use super::images::ImageOptions;
@@ -46,8 +46,8 @@ impl Control {
     /// Returns the first change that would be refused.
     pub(super) async fn dry_run(
         &self,
-        mut messages: Streaming<v1::PlannedChange>,
-    ) -> Result<v1::CheckChangesAnswer, Status> {
+        mut messages: Streaming<wire::PlannedChange>,
+    ) -> Result<wire::CheckChangesAnswer, Status> {
         let (mut changes, mut size) = (Vec::new(), 0);
         while let Some(message) = messages.message().await? {
             size += size_of::<Planned>() + prost::Message::encoded_len(&message);
@@ -73,12 +73,12 @@ impl Control {
                     return Err(status);
                 }
                 Err(Refusal(field, status)) => {
-                    let refusal = Some(v1::ChangeRefusal {
+                    let refusal = Some(wire::ChangeRefusal {
                         index,
                         field: field.to_owned(),
                         reason: status.message().to_owned(),
                     });
-                    return Ok(v1::CheckChangesAnswer { refusal });
+                    return Ok(wire::CheckChangesAnswer { refusal });
                 }
             }
             // A large stack must not hold a thread of the runtime.
@@ -89,13 +89,13 @@ impl Control {
             let old = state.service_named(&name).map(|it| &*it.spec);
             let reason = check_consistent(&draft, &draft.service_named(&name)?.spec, old).err()?;
             let field = "--affinity".to_owned();
-            Some(v1::ChangeRefusal {
+            Some(wire::ChangeRefusal {
                 index,
                 field,
                 reason,
             })
         });
-        Ok(v1::CheckChangesAnswer { refusal })
+        Ok(wire::CheckChangesAnswer { refusal })
     }
 
     /// Resolves the image of a service that is new or names another image.
@@ -187,8 +187,8 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
     Ok(new)
 }
 
-fn planned(message: v1::PlannedChange) -> Result<Planned, Status> {
-    use v1::planned_change::Change as Wire;
+fn planned(message: wire::PlannedChange) -> Result<Planned, Status> {
+    use wire::planned_change::Change as Wire;
     let malformed = |error: WireError| errors::malformed(&error);
     Ok(match message.change {
         Some(Wire::RemoveService(id)) => Planned::Remove(wire::id(&id, "id").map_err(malformed)?),
@@ -206,7 +206,7 @@ fn planned(message: v1::PlannedChange) -> Result<Planned, Status> {
                 .collect::<Result<_, _>>()?,
         ),
         Some(Wire::Service(it)) => {
-            let from = v1::RegistryAuthFrom::Spec;
+            let from = wire::RegistryAuthFrom::Spec;
             let options =
                 super::images::image_options(it.registry_auth, from, it.no_resolve_image)?;
             Planned::Service(Box::new(rpc::spec(it.spec)?), options)

@@ -1,9 +1,8 @@
 //! The `Encryption` gRPC service.
 
 use skep_proto::ids::RequestId;
-use skep_proto::message;
-use skep_proto::wire::v2::encryption_server::Encryption;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
+use skep_proto::wire::encryption_server::Encryption;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
@@ -15,26 +14,27 @@ use crate::state::Answer;
 impl Encryption for Control {
     async fn get_encryption(
         &self,
-        _: Request<v2::GetEncryptionRequest>,
-    ) -> Result<Response<v2::GetEncryptionResponse>, Status> {
+        _: Request<wire::GetEncryptionRequest>,
+    ) -> Result<Response<wire::GetEncryptionResponse>, Status> {
         let state = self.read().await?;
         let setting = state.encryption();
-        Ok(Response::new(message!(v2::GetEncryptionResponse {
+        Ok(Response::new(wire::GetEncryptionResponse {
             enabled: setting.enabled,
             complete: setting.next_stage().is_none(),
             sends_encrypted: setting.stage.sends_encrypted(),
             waits_for: encryption::waits_for(&state, &self.live.encryption_reports()),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn set_encryption(
         &self,
-        request: Request<v2::SetEncryptionRequest>,
-    ) -> Result<Response<v2::SetEncryptionResponse>, Status> {
+        request: Request<wire::SetEncryptionRequest>,
+    ) -> Result<Response<wire::SetEncryptionResponse>, Status> {
         let message = request.into_inner();
         let id = wire::request_id(&message.request).map_err(|error| errors::malformed(&error))?;
         retry_on_conflict(|| self.store_encryption(id, message.enabled)).await?;
-        Ok(Response::new(v2::SetEncryptionResponse::default()))
+        Ok(Response::new(wire::SetEncryptionResponse::default()))
     }
 }
 

@@ -11,9 +11,9 @@ use std::time::Duration;
 use futures_util::Stream;
 use skep_proto::event::Event;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::events_answer::Answer;
-use skep_proto::wire::v1::moment::Moment as WireMoment;
+use skep_proto::wire;
+use skep_proto::wire::events_answer::Answer;
+use skep_proto::wire::moment::Moment as WireMoment;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -32,7 +32,8 @@ const BATCH: usize = 512;
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A stream of events.
-pub(super) type EventStream = Pin<Box<dyn Stream<Item = Result<v1::EventsAnswer, Status>> + Send>>;
+pub(super) type EventStream =
+    Pin<Box<dyn Stream<Item = Result<wire::EventsAnswer, Status>> + Send>>;
 
 /// A point in the cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,7 +62,7 @@ enum StreamEnd {
     With(Status),
 }
 
-fn moment(message: Option<v1::Moment>) -> Option<Moment> {
+fn moment(message: Option<wire::Moment>) -> Option<Moment> {
     message
         .and_then(|message| message.moment)
         .map(|moment| match moment {
@@ -76,7 +77,7 @@ impl Control {
     /// Starts a stream of the events that the request selects.
     pub(super) async fn event_stream(
         &self,
-        request: v1::EventsRequest,
+        request: wire::EventsRequest,
     ) -> Result<EventStream, Status> {
         crate::rpc::limits::filters("--filter", request.filters.iter().map(|it| &it.key))?;
         crate::rpc::limits::filters("--filter", request.filters.iter().map(|it| &it.value))?;
@@ -142,7 +143,7 @@ impl Control {
         &self,
         mut reader: Reader,
         gone: Option<u64>,
-        sender: &mpsc::Sender<Result<v1::EventsAnswer, Status>>,
+        sender: &mpsc::Sender<Result<wire::EventsAnswer, Status>>,
     ) -> StreamEnd {
         let mut changes = self.store.watch();
         let mut gone = gone;
@@ -151,7 +152,7 @@ impl Control {
             let mut answers: Vec<Answer> = gone.take().map(Answer::Gone).into_iter().collect();
             let more = reader.look(&state, &mut answers);
             for response in answers {
-                let response = v1::EventsAnswer {
+                let response = wire::EventsAnswer {
                     answer: Some(response),
                 };
                 if sender.send(Ok(response)).await.is_err() {
@@ -216,7 +217,7 @@ impl Reader {
             self.place = (last.revision, last.position);
         }
         let wanted = next.iter().filter(|event| self.wants(event));
-        let events: Vec<v1::Event> = wanted.map(|event| v1::Event::from(&**event)).collect();
+        let events: Vec<wire::Event> = wanted.map(|event| wire::Event::from(&**event)).collect();
         // Report the position periodically even if no event matches, or the ring buffer would overtake the reader.
         // Report it at the start too: a reader disconnected before the first event would otherwise resume too late.
         let far = |reported: EventPosition| self.place.0.saturating_sub(reported.0) > BATCH as u64;
@@ -224,11 +225,11 @@ impl Reader {
         if !events.is_empty() || far || more {
             self.reported = Some(self.place);
             let (revision, position) = self.place;
-            let looked = v1::moment::Revision {
+            let looked = wire::moment::Revision {
                 revision,
                 position: Some(position),
             };
-            answers.push(Answer::Batch(v1::EventBatch {
+            answers.push(Answer::Batch(wire::EventBatch {
                 events,
                 looked: Some(looked),
             }));

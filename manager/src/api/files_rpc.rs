@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use skep_proto::file::{Content, File, FileKind, FileSpec, Rotation};
 use skep_proto::limits::FILTERS;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Control;
@@ -17,37 +17,37 @@ use crate::state::{State, uses};
 impl Control {
     pub(super) async fn handle_create_file(
         &self,
-        message: v1::CreateFileRequest,
-    ) -> Result<v1::CreateFileAnswer, Status> {
+        message: wire::CreateFileRequest,
+    ) -> Result<wire::CreateFileAnswer, Status> {
         let kind = kind(message.kind)?;
         let spec: FileSpec = known(wire::message(message.spec, "spec"))?;
         let request = known(wire::request_id(&message.request))?;
         let content = Content::new(message.content);
         let id = self.create_stored(request, kind, spec, content).await?;
-        Ok(v1::CreateFileAnswer {
+        Ok(wire::CreateFileAnswer {
             id: Some(id.into()),
         })
     }
 
     pub(super) async fn handle_list_files(
         &self,
-        message: v1::ListFilesRequest,
-    ) -> Result<v1::ListFilesAnswer, Status> {
+        message: wire::ListFilesRequest,
+    ) -> Result<wire::ListFilesAnswer, Status> {
         let kind = kind(message.kind)?;
         let state = self.read_as(message.stale).await?;
         let access = Access::current(&state)?;
         let files = state
             .files()
             .filter(|file| file.id.kind() == kind && access.sees_file(file));
-        Ok(v1::ListFilesAnswer {
+        Ok(wire::ListFilesAnswer {
             files: files.map(|file| entry(&state, access, file)).collect(),
         })
     }
 
     pub(super) async fn handle_get_file(
         &self,
-        message: v1::GetFileRequest,
-    ) -> Result<v1::FileEntry, Status> {
+        message: wire::GetFileRequest,
+    ) -> Result<wire::FileEntry, Status> {
         let kind = kind(message.kind)?;
         let state = self.read().await?;
         let access = Access::current(&state)?;
@@ -58,12 +58,12 @@ impl Control {
         };
         let kept = state.contents_of(file.id).map(|(revision, _)| {
             let tasks = state.tasks_with(file.id, revision);
-            v1::FileRevisionUse {
+            wire::FileRevisionUse {
                 revision,
                 tasks: u32::try_from(tasks).unwrap_or(u32::MAX),
             }
         });
-        Ok(v1::FileEntry {
+        Ok(wire::FileEntry {
             content: content.map(|content| content.bytes().to_vec()),
             kept: kept.collect(),
             ..entry(&state, access, &file)
@@ -72,22 +72,22 @@ impl Control {
 
     pub(super) async fn handle_remove_file(
         &self,
-        message: v1::RemoveFileRequest,
-    ) -> Result<v1::RemoveFileAnswer, Status> {
+        message: wire::RemoveFileRequest,
+    ) -> Result<wire::RemoveFileAnswer, Status> {
         let kind = kind(message.kind)?;
         let request = known(wire::request_id(&message.request))?;
         let id = self
             .remove_stored(request, kind, &message.reference)
             .await?;
-        Ok(v1::RemoveFileAnswer {
+        Ok(wire::RemoveFileAnswer {
             id: Some(id.into()),
         })
     }
 
     pub(super) async fn handle_rotate_file(
         &self,
-        message: v1::RotateFileRequest,
-    ) -> Result<v1::RotateFileAnswer, Status> {
+        message: wire::RotateFileRequest,
+    ) -> Result<wire::RotateFileAnswer, Status> {
         let rotation: Rotation = known(wire::message(message.rotation, "rotation"))?;
         limits::check(FILTERS, "changing", message.changing.len())?;
         let changing = message.changing.iter();
@@ -106,7 +106,7 @@ impl Control {
             changing: known(changing.collect())?,
         };
         let rotated = self.rotate(request).await?;
-        Ok(v1::RotateFileAnswer {
+        Ok(wire::RotateFileAnswer {
             id: Some(rotated.file.id.into()),
             revision: rotated.file.newest(),
             unchanged: rotated.unchanged,
@@ -121,7 +121,7 @@ fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
 }
 
 fn kind(number: i32) -> Result<FileKind, Status> {
-    known(wire::enumeration::<v1::FileKind, _>(number, "kind"))
+    known(wire::enumeration::<wire::FileKind, _>(number, "kind"))
 }
 
 /// Rejects an invalid signal number.
@@ -138,10 +138,10 @@ fn sendable(rotation: Rotation) -> Result<Rotation, Status> {
 
 /// Builds a list entry. It omits the usage per revision, which takes a scan of the tasks and is returned only for a
 /// single file.
-fn entry(state: &State, access: Access<'_>, file: &File) -> v1::FileEntry {
+fn entry(state: &State, access: Access<'_>, file: &File) -> wire::FileEntry {
     let mut services = users(state, file);
     services.retain(|name| !access.is_limited() || access.service(name).is_ok());
-    v1::FileEntry {
+    wire::FileEntry {
         file: Some(file.into()),
         content: None,
         services,

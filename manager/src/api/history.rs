@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_proto::limits::TEXT;
-use skep_proto::message;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::history_server::History;
-use skep_proto::wire::v2::node_history_client::NodeHistoryClient;
+use skep_proto::wire;
+use skep_proto::wire::history_server::History;
+use skep_proto::wire::node_history_client::NodeHistoryClient;
 use tonic::{Request, Response, Status};
 
 use super::Control;
@@ -21,12 +20,12 @@ const USAGE_TIMEOUT: Duration = Duration::from_secs(4);
 impl History for Control {
     async fn list_audit_entries(
         &self,
-        request: Request<v2::AuditQuery>,
-    ) -> Result<Response<v2::AuditPage>, Status> {
+        request: Request<wire::AuditQuery>,
+    ) -> Result<Response<wire::AuditPage>, Status> {
         let query = request.into_inner();
         limits::check(TEXT, "--by", query.by.len())?;
         limits::check(TEXT, "--object", query.object.len())?;
-        let max = v2::AuditQuery::MAX_LIMIT;
+        let max = wire::AuditQuery::MAX_LIMIT;
         if !(1..=max).contains(&query.limit) {
             return Err(Status::invalid_argument(format!(
                 "limit: it must be from 1 to {max}"
@@ -51,16 +50,17 @@ impl History for Control {
         }
         entries.sort_by_key(|entry| std::cmp::Reverse(entry.at_ns));
         entries.truncate(query.limit as usize);
-        Ok(Response::new(message!(v2::AuditPage {
+        Ok(Response::new(wire::AuditPage {
             entries,
-            silent: found.silent
-        })))
+            silent: found.silent,
+            ..Default::default()
+        }))
     }
 
     async fn get_usage_history(
         &self,
-        request: Request<v2::UsageQuery>,
-    ) -> Result<Response<v2::UsageHistory>, Status> {
+        request: Request<wire::UsageQuery>,
+    ) -> Result<Response<wire::UsageHistory>, Status> {
         let mut query = request.into_inner();
         let state = self.store.stale();
         let nodes = if query.service.is_empty() {
@@ -76,10 +76,11 @@ impl History for Control {
             })
             .await;
 
-        let mut merged = message!(v2::UsageHistory {
-            silent: found.silent
-        });
-        let mut sums = BTreeMap::<u32, v2::UsagePoint>::new();
+        let mut merged = wire::UsageHistory {
+            silent: found.silent,
+            ..Default::default()
+        };
+        let mut sums = BTreeMap::<u32, wire::UsagePoint>::new();
         for (node, history) in found.responses {
             for mut incomplete in history.silent {
                 incomplete.name.clone_from(&node.description.hostname);

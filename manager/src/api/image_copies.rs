@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use skep_proto::image::Digest;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Control;
@@ -20,7 +20,7 @@ impl Control {
     pub(super) async fn replicate(
         &self,
         image: Digest,
-    ) -> Result<v1::ReplicateImageAnswer, Status> {
+    ) -> Result<wire::ReplicateImageAnswer, Status> {
         Access::current(&self.read().await?)?.check_digest(image)?;
         let copies = self.live.image_copies();
         if !copies
@@ -53,7 +53,7 @@ impl Control {
         }
     }
 
-    fn copies_of(&self, image: Digest) -> v1::ReplicateImageAnswer {
+    fn copies_of(&self, image: Digest) -> wire::ReplicateImageAnswer {
         let placement = Placement {
             state: &self.store.stale(),
             seen: &self.live.seen(Instant::now(), 0),
@@ -76,7 +76,7 @@ impl Control {
             1 => "the cluster has no other node".to_owned(),
             _ => "the other nodes are down, or run an older release".to_owned(),
         };
-        v1::ReplicateImageAnswer {
+        wire::ReplicateImageAnswer {
             pending: failures.len() < MAX_FAILURES && !placement.targets(&failed).is_empty(),
             nodes,
             reason,

@@ -10,7 +10,7 @@ use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::image::{BUILT_IN, Digest, Image, ImageRef, RegistryAuth, familiar};
 use skep_proto::option::wants_spare_image;
 use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::OnceCell;
 use tonic::Status;
 
@@ -192,8 +192,8 @@ pub enum ResolvedBy {
 
 /// Returns the options for resolving a service's image.
 pub(super) fn image_options(
-    auth: Option<v1::RegistryAuth>,
-    from: v1::RegistryAuthFrom,
+    auth: Option<wire::RegistryAuth>,
+    from: wire::RegistryAuthFrom,
     no_resolve: bool,
 ) -> Result<ImageOptions, Status> {
     let auth = auth.map(RegistryAuth::from);
@@ -201,8 +201,8 @@ pub(super) fn image_options(
     Ok(ImageOptions {
         auth,
         kept: match from {
-            v1::RegistryAuthFrom::PreviousSpec => StoredLogin::Before,
-            v1::RegistryAuthFrom::Spec | v1::RegistryAuthFrom::Unspecified => StoredLogin::Now,
+            wire::RegistryAuthFrom::PreviousSpec => StoredLogin::Before,
+            wire::RegistryAuthFrom::Spec | wire::RegistryAuthFrom::Unspecified => StoredLogin::Now,
         },
         by: match no_resolve {
             true => ResolvedBy::Nodes,

@@ -6,10 +6,9 @@ use std::time::{Duration, Instant};
 use futures_util::StreamExt;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
-use skep_proto::wire::v1::containers_client::ContainersClient;
-use skep_proto::wire::v2::maintenance_server::Maintenance;
-use skep_proto::wire::{self, WireId, v1, v2};
+use skep_proto::wire::containers_client::ContainersClient;
+use skep_proto::wire::maintenance_server::Maintenance;
+use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
@@ -29,8 +28,8 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(4);
 impl Maintenance for Control {
     async fn plan_stop(
         &self,
-        request: Request<v2::PlanStopRequest>,
-    ) -> Result<Response<v2::PlanStopResponse>, Status> {
+        request: Request<wire::PlanStopRequest>,
+    ) -> Result<Response<wire::PlanStopResponse>, Status> {
         let message = request.into_inner();
         let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
         let state = self.read().await?;
@@ -56,45 +55,51 @@ impl Maintenance for Control {
             }
         }
         let costs = show(costs);
-        Ok(Response::new(message!(v2::PlanStopResponse { costs })))
+        Ok(Response::new(wire::PlanStopResponse {
+            costs,
+            ..Default::default()
+        }))
     }
 
     async fn request_turn(
         &self,
-        request: Request<v2::RequestTurnRequest>,
-    ) -> Result<Response<v2::RequestTurnResponse>, Status> {
+        request: Request<wire::RequestTurnRequest>,
+    ) -> Result<Response<wire::RequestTurnResponse>, Status> {
         let message = request.into_inner();
         let id = wire::request_id(&message.request).map_err(|error| errors::malformed(&error))?;
         let stop = read_stop(message.kind()).map_err(|error| errors::malformed(&error))?;
         let node = retry_on_conflict(|| self.queue_turn(id, stop, &message)).await?;
         let costs = show(Vec::from_iter(self.standalone_cost(node, stop).await));
-        Ok(Response::new(message!(v2::RequestTurnResponse {
+        Ok(Response::new(wire::RequestTurnResponse {
             turn: id.to_bytes(),
-            costs
-        })))
+            costs,
+            ..Default::default()
+        }))
     }
 
     async fn list_turns(
         &self,
-        _: Request<v2::ListTurnsRequest>,
-    ) -> Result<Response<v2::ListTurnsResponse>, Status> {
+        _: Request<wire::ListTurnsRequest>,
+    ) -> Result<Response<wire::ListTurnsResponse>, Status> {
         let state = self.read().await?;
         let open = state.turns().filter(|turn| turn.is_open());
         let turns = open
-            .map(|turn| {
-                message!(v2::OpenTurn {
-                    node: turn.node.to_bytes(),
-                    phase: write_phase(turn.phase).into()
-                })
+            .map(|turn| wire::OpenTurn {
+                node: turn.node.to_bytes(),
+                phase: write_phase(turn.phase).into(),
+                ..Default::default()
             })
             .collect();
-        Ok(Response::new(message!(v2::ListTurnsResponse { turns })))
+        Ok(Response::new(wire::ListTurnsResponse {
+            turns,
+            ..Default::default()
+        }))
     }
 
     async fn advance_turn(
         &self,
-        request: Request<v2::AdvanceTurnRequest>,
-    ) -> Result<Response<v2::AdvanceTurnResponse>, Status> {
+        request: Request<wire::AdvanceTurnRequest>,
+    ) -> Result<Response<wire::AdvanceTurnResponse>, Status> {
         let response = retry_on_conflict(|| self.take_step(request.get_ref())).await?;
         Ok(Response::new(response))
     }
@@ -157,7 +162,7 @@ impl Control {
     async fn standalone_cost(&self, node: NodeId, stop: Stop) -> Option<Cost> {
         let list = async {
             let mut client = ContainersClient::new(self.nodes.open(node).await?);
-            client.list(v1::ListContainersRequest::default()).await
+            client.list(wire::ListContainersRequest::default()).await
         };
         let Ok(Ok(response)) = tokio::time::timeout(INSPECTION_TIMEOUT, list).await else {
             return costs::of_unknown_standalone(stop);
@@ -167,7 +172,7 @@ impl Control {
             .containers
             .into_iter()
             .filter(|container| {
-                use v1::ContainerState::{Paused, Restarting, Running};
+                use wire::ContainerState::{Paused, Restarting, Running};
                 container.standalone.is_some()
                     && matches!(container.state(), Running | Paused | Restarting)
             });
@@ -181,7 +186,7 @@ impl Control {
         &self,
         id: RequestId,
         stop: Stop,
-        message: &v2::RequestTurnRequest,
+        message: &wire::RequestTurnRequest,
     ) -> Result<NodeId, Status> {
         if stop == Stop::Drain {
             return Err(Status::invalid_argument("kind: a drain has no turn"));
@@ -215,14 +220,14 @@ impl Control {
     /// Returns the turn as it was before the step.
     async fn take_step(
         &self,
-        message: &v2::AdvanceTurnRequest,
-    ) -> Result<v2::AdvanceTurnResponse, Status> {
-        let step = match v2::TurnStep::try_from(message.step) {
-            Ok(v2::TurnStep::Unspecified) => None,
-            Ok(v2::TurnStep::Claim) => Some(ClientStep::Claim),
-            Ok(v2::TurnStep::Extend) => Some(ClientStep::Extend),
-            Ok(v2::TurnStep::Finish) => Some(ClientStep::Finish),
-            Ok(v2::TurnStep::Cancel) => Some(ClientStep::Cancel),
+        message: &wire::AdvanceTurnRequest,
+    ) -> Result<wire::AdvanceTurnResponse, Status> {
+        let step = match wire::TurnStep::try_from(message.step) {
+            Ok(wire::TurnStep::Unspecified) => None,
+            Ok(wire::TurnStep::Claim) => Some(ClientStep::Claim),
+            Ok(wire::TurnStep::Extend) => Some(ClientStep::Extend),
+            Ok(wire::TurnStep::Finish) => Some(ClientStep::Finish),
+            Ok(wire::TurnStep::Cancel) => Some(ClientStep::Cancel),
             _ => {
                 return Err(Status::invalid_argument(
                     "step: this release does not know the value",
@@ -253,30 +258,32 @@ impl Control {
         } else {
             Vec::new()
         };
-        Ok(message!(v2::AdvanceTurnResponse {
+        Ok(wire::AdvanceTurnResponse {
             phase: write_phase(turn.phase).into(),
             costs: show(costs),
             error: turn.error.clone(),
             detects_reboot: turn.boot_id.is_some(),
-        }))
+            ..Default::default()
+        })
     }
 }
 
-fn show(costs: Vec<Cost>) -> Vec<v2::StopCost> {
+fn show(costs: Vec<Cost>) -> Vec<wire::StopCost> {
     let shown = costs.into_iter().map(|cost| {
         let effect = match cost.effect {
-            Effect::Warn => v2::CostEffect::Warn,
-            Effect::Move(_) | Effect::Moving => v2::CostEffect::Move,
-            Effect::Wait => v2::CostEffect::Wait,
-            Effect::Refuse => v2::CostEffect::Refuse,
-            Effect::Forbid => v2::CostEffect::Forbid,
+            Effect::Warn => wire::CostEffect::Warn,
+            Effect::Move(_) | Effect::Moving => wire::CostEffect::Move,
+            Effect::Wait => wire::CostEffect::Wait,
+            Effect::Refuse => wire::CostEffect::Refuse,
+            Effect::Forbid => wire::CostEffect::Forbid,
         };
-        message!(v2::StopCost {
+        wire::StopCost {
             kind: cost.kind.name().to_owned(),
             effect: effect.into(),
             text: cost.text,
-            advice: cost.advice.to_owned()
-        })
+            advice: cost.advice.to_owned(),
+            ..Default::default()
+        }
     });
     shown.collect()
 }

@@ -50,7 +50,7 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
-use skep_proto::wire::{successor, v1, v2};
+use skep_proto::wire;
 use tokio::sync::Mutex;
 use tonic::server::NamedService;
 use tonic::service::Routes;
@@ -99,22 +99,22 @@ macro_rules! user_services {
 }
 
 user_services! {
-    v1::control_server::ControlServer,
-    v1::drills_server::DrillsServer,
-    successor::tokens_server::TokensServer,
-    v1::volume_moves_server::VolumeMovesServer,
-    v2::backups_server::BackupsServer,
-    v2::cluster_volumes_server::ClusterVolumesServer,
-    v2::encryption_server::EncryptionServer,
-    v2::history_server::HistoryServer,
-    v2::runs_server::RunsServer,
-    v2::task_access_server::TaskAccessServer,
-    v2::maintenance_server::MaintenanceServer,
-    v2::monitoring_server::MonitoringServer,
-    v2::notifications_server::NotificationsServer,
-    v2::routing_server::RoutingServer,
-    v2::scheduling_server::SchedulingServer,
-    v2::stacks_server::StacksServer,
+    wire::control_server::ControlServer,
+    wire::drills_server::DrillsServer,
+    wire::tokens_server::TokensServer,
+    wire::volume_moves_server::VolumeMovesServer,
+    wire::backups_server::BackupsServer,
+    wire::cluster_volumes_server::ClusterVolumesServer,
+    wire::encryption_server::EncryptionServer,
+    wire::history_server::HistoryServer,
+    wire::runs_server::RunsServer,
+    wire::task_access_server::TaskAccessServer,
+    wire::maintenance_server::MaintenanceServer,
+    wire::monitoring_server::MonitoringServer,
+    wire::notifications_server::NotificationsServer,
+    wire::routing_server::RoutingServer,
+    wire::scheduling_server::SchedulingServer,
+    wire::stacks_server::StacksServer,
 }
 
 /// The roles that may make a call remotely. Admins may make every listed call.

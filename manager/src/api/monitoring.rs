@@ -5,10 +5,9 @@ use std::time::Duration;
 
 use skep_proto::encryption::EncryptionStage;
 use skep_proto::ids::NodeId;
-use skep_proto::message;
 use skep_proto::node::NodeState;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::monitoring_server::Monitoring;
+use skep_proto::wire;
+use skep_proto::wire::monitoring_server::Monitoring;
 use tokio::task::JoinError;
 use tonic::{Request, Response, Status};
 
@@ -28,8 +27,8 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Monitoring for Control {
     async fn get_status(
         &self,
-        request: Request<v2::GetStatusRequest>,
-    ) -> RpcResult<v2::GetStatusResponse> {
+        request: Request<wire::GetStatusRequest>,
+    ) -> RpcResult<wire::GetStatusResponse> {
         // The list is made from the local state, which this read proves to be current.
         let state = self.read().await?;
         let voters = self.store.voters(&state);
@@ -46,8 +45,8 @@ impl Monitoring for Control {
 
     async fn get_local_status(
         &self,
-        request: Request<v2::GetStatusRequest>,
-    ) -> RpcResult<v2::GetStatusResponse> {
+        request: Request<wire::GetStatusRequest>,
+    ) -> RpcResult<wire::GetStatusResponse> {
         // The client's wait also ends if the leader is only slow, which must not be reported as a lost quorum.
         let reachable = lost_quorum::reachable_managers(&self.store, self.me, self.peers.as_ref());
         let (quorum, reachable) = tokio::join!(self.store.read(), reachable);
@@ -63,9 +62,12 @@ impl Monitoring for Control {
         Ok(Response::new(self.show_status(&listing, request.get_ref())))
     }
 
-    async fn get_usage(&self, _: Request<v2::GetUsageRequest>) -> RpcResult<v2::GetUsageResponse> {
+    async fn get_usage(
+        &self,
+        _: Request<wire::GetUsageRequest>,
+    ) -> RpcResult<wire::GetUsageResponse> {
         let measured = self.nodes.relay()?.container_usage().await;
-        let (state, mut response) = (self.store.stale(), v2::GetUsageResponse::default());
+        let (state, mut response) = (self.store.stale(), wire::GetUsageResponse::default());
         for (node, containers) in measured {
             let of_node = response.nodes.entry(node.to_string()).or_default();
             for container in containers {
@@ -91,8 +93,8 @@ impl Control {
     fn show_status(
         &self,
         listing: &Listing,
-        request: &v2::GetStatusRequest,
-    ) -> v2::GetStatusResponse {
+        request: &wire::GetStatusRequest,
+    ) -> wire::GetStatusResponse {
         let (state, facts) = (&listing.state, &listing.facts);
         let mut worst = BTreeMap::new();
         for key in listing.problems.iter().map(|problem| &problem.key) {
@@ -121,7 +123,7 @@ impl Control {
             .iter()
             .zip(causes(state, &listing.problems));
         let total = services().count();
-        message!(v2::GetStatusResponse {
+        wire::GetStatusResponse {
             problems: problems
                 .map(|(problem, cause)| show_problem(problem, cause))
                 .collect(),
@@ -132,19 +134,21 @@ impl Control {
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),
             service_statuses: statuses.collect(),
-        })
+            ..Default::default()
+        }
     }
 }
 
-fn count(healthy: usize, total: usize) -> Option<v2::HealthyCount> {
-    Some(message!(v2::HealthyCount {
+fn count(healthy: usize, total: usize) -> Option<wire::HealthyCount> {
+    Some(wire::HealthyCount {
         healthy: healthy as u64,
         total: total as u64,
-    }))
+        ..Default::default()
+    })
 }
 
-fn show_problem(problem: &Problem, cause: Option<usize>) -> v2::Problem {
-    message!(v2::Problem {
+fn show_problem(problem: &Problem, cause: Option<usize>) -> wire::Problem {
+    wire::Problem {
         name: problem.key.name.clone(),
         severity: problem.severity.word().to_owned(),
         object_type: problem.key.object_type.clone(),
@@ -155,5 +159,6 @@ fn show_problem(problem: &Problem, cause: Option<usize>) -> v2::Problem {
         advice: problem.advice.clone(),
         command: problem.command.clone(),
         caused_by: cause.and_then(|position| position.try_into().ok()),
-    })
+        ..Default::default()
+    }
 }

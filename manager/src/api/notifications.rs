@@ -7,9 +7,9 @@ use std::time::Duration;
 use skep_proto::file::Content;
 use skep_proto::level::ClusterFeature;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2::notifications_server::Notifications;
-use skep_proto::wire::{self, v2};
-use skep_proto::{message, validate};
+use skep_proto::validate;
+use skep_proto::wire;
+use skep_proto::wire::notifications_server::Notifications;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
@@ -28,8 +28,8 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Notifications for Control {
     async fn add_webhook(
         &self,
-        request: Request<v2::AddWebhookRequest>,
-    ) -> RpcResult<v2::AddWebhookResponse> {
+        request: Request<wire::AddWebhookRequest>,
+    ) -> RpcResult<wire::AddWebhookResponse> {
         let (message, name) = (request.get_ref(), &request.get_ref().name);
         let webhook = new_webhook(message)?;
         let add = |state: &State| {
@@ -51,22 +51,22 @@ impl Notifications for Control {
             Ok(Some(webhook.clone()))
         };
         retry_on_conflict(|| self.change_webhook(&message.request, name, &add)).await?;
-        Ok(Response::new(v2::AddWebhookResponse::default()))
+        Ok(Response::new(wire::AddWebhookResponse::default()))
     }
 
     async fn list_webhooks(
         &self,
-        _: Request<v2::ListWebhooksRequest>,
-    ) -> RpcResult<v2::ListWebhooksResponse> {
+        _: Request<wire::ListWebhooksRequest>,
+    ) -> RpcResult<wire::ListWebhooksResponse> {
         let state = self.read().await?;
         let mut deliveries = self.monitor.deliveries.all();
         let webhooks = state.webhooks().iter().map(|(name, webhook)| {
             let attempts = deliveries.remove(name).unwrap_or_default();
             let origin = parse_url(&webhook.url).map(|url| url.origin().ascii_serialization());
-            message!(v2::WebhookEntry {
+            wire::WebhookEntry {
                 name: name.clone(),
                 origin: origin.unwrap_or_default(),
-                format: v2::WebhookFormat::from(webhook.format).into(),
+                format: wire::WebhookFormat::from(webhook.format).into(),
                 period_ms: u64::try_from(webhook.period.as_millis()).unwrap_or(u64::MAX),
                 queued: webhook.queue.len() as u64,
                 delivered_ms: attempts.last_success.map(WallTime::unix_millis),
@@ -75,39 +75,41 @@ impl Notifications for Control {
                     .failure
                     .map(|failure| failure.error)
                     .unwrap_or_default(),
-            })
+                ..Default::default()
+            }
         });
         let webhooks = webhooks.collect();
-        Ok(Response::new(message!(v2::ListWebhooksResponse {
-            webhooks
-        })))
+        Ok(Response::new(wire::ListWebhooksResponse {
+            webhooks,
+            ..Default::default()
+        }))
     }
 
     async fn test_webhook(
         &self,
-        request: Request<v2::TestWebhookRequest>,
-    ) -> RpcResult<v2::TestWebhookResponse> {
+        request: Request<wire::TestWebhookRequest>,
+    ) -> RpcResult<wire::TestWebhookResponse> {
         self.read().await?;
         let calls = WebhookCalls::new(self.store.clone(), self.monitor.deliveries.clone());
         calls.test(&request.get_ref().name).await?;
-        Ok(Response::new(v2::TestWebhookResponse::default()))
+        Ok(Response::new(wire::TestWebhookResponse::default()))
     }
 
     async fn remove_webhook(
         &self,
-        request: Request<v2::RemoveWebhookRequest>,
-    ) -> RpcResult<v2::RemoveWebhookResponse> {
+        request: Request<wire::RemoveWebhookRequest>,
+    ) -> RpcResult<wire::RemoveWebhookResponse> {
         let (message, name) = (request.get_ref(), &request.get_ref().name);
         let remove = |state: &State| {
             let found = state.webhooks().get(name);
             found.map(|_| None).ok_or_else(|| no_such_webhook(name))
         };
         self.change_webhook(&message.request, name, &remove).await?;
-        Ok(Response::new(v2::RemoveWebhookResponse::default()))
+        Ok(Response::new(wire::RemoveWebhookResponse::default()))
     }
 }
 
-fn new_webhook(message: &v2::AddWebhookRequest) -> Result<Webhook, Status> {
+fn new_webhook(message: &wire::AddWebhookRequest) -> Result<Webhook, Status> {
     validate::name("NAME", &message.name).map_err(|error| errors::invalid(&error))?;
     let url = Content::new(message.url.clone().into_bytes());
     parse_url(&url).map_err(|error| Status::invalid_argument(error.to_string()))?;

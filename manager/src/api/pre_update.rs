@@ -9,7 +9,7 @@ use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ContainerSpec, Platform, ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
 use skep_proto::validate;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Control;
@@ -28,8 +28,8 @@ pub(super) struct PreUpdateJob {
     platforms: Vec<Platform>,
 }
 
-impl From<v1::JobBefore> for PreUpdateJob {
-    fn from(from: v1::JobBefore) -> Self {
+impl From<wire::JobBefore> for PreUpdateJob {
+    fn from(from: wire::JobBefore) -> Self {
         Self {
             image: ContainerSpec::new(from.image).image,
             args: from.args,

@@ -3,7 +3,7 @@
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::service::TaskMove;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tonic::Status;
 
 use super::rollout::RunMode;
@@ -20,7 +20,7 @@ impl Control {
         &self,
         references: &[String],
         run: RunMode,
-    ) -> Result<v1::RebalanceServicesAnswer, Status> {
+    ) -> Result<wire::RebalanceServicesAnswer, Status> {
         let state = self.read().await?;
         let (services, scope) = select(&state, references)?;
         let plan = plan_rebalance(&self.nodes, &state, services, scope).await?;
@@ -35,11 +35,11 @@ impl Control {
         let skipped = plan
             .skipped
             .iter()
-            .map(|(service, reason)| v1::SkippedService {
+            .map(|(service, reason)| wire::SkippedService {
                 name: service.spec.name.clone(),
                 reason: reason.clone(),
             });
-        Ok(v1::RebalanceServicesAnswer {
+        Ok(wire::RebalanceServicesAnswer {
             moves: moves
                 .filter_map(|planned| describe(&state, planned))
                 .collect(),
@@ -107,10 +107,10 @@ fn select(state: &State, references: &[String]) -> Result<(Services, RebalanceSc
     Ok((named, RebalanceScope::Services))
 }
 
-fn describe(state: &State, planned: &TaskMove) -> Option<v1::PlannedMove> {
+fn describe(state: &State, planned: &TaskMove) -> Option<wire::PlannedMove> {
     let task = state.task(planned.task)?;
     let host = |id: NodeId| Some(state.node(id)?.description.hostname.clone());
-    Some(v1::PlannedMove {
+    Some(wire::PlannedMove {
         service: task.service.to_bytes(),
         task: task.id.to_bytes(),
         name: format!("{}.{}", state.service(task.service)?.spec.name, task.slot),

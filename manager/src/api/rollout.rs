@@ -11,7 +11,7 @@ use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{FailureAction, Mode, ServiceSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::{Code, Status};
 
 use super::images::{ImageOptions, StoredLogin};
@@ -74,7 +74,11 @@ pub(super) struct RolloutOptions {
 }
 
 impl RolloutOptions {
-    pub(super) fn of(canary: Option<u32>, job: Option<v1::JobBefore>, newest_files: bool) -> Self {
+    pub(super) fn of(
+        canary: Option<u32>,
+        job: Option<wire::JobBefore>,
+        newest_files: bool,
+    ) -> Self {
         Self {
             canary,
             job: job.map(PreUpdateJob::from),

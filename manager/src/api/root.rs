@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use skep_proto::cluster::{Cluster, ClusterSpec, Rotation};
 use skep_proto::level::Feature;
 use skep_proto::node::{Node, NodeState, Roots};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::rpc::request_id;
@@ -22,8 +22,8 @@ impl Control {
     /// Starts a root CA rotation if requested, and returns the progress of the nodes.
     pub(super) async fn root(
         &self,
-        message: v1::SwarmRootRequest,
-    ) -> Result<v1::SwarmRootAnswer, Status> {
+        message: wire::SwarmRootRequest,
+    ) -> Result<wire::SwarmRootAnswer, Status> {
         if message.rotate {
             let request = request_id(&message.request)?;
             let expiry = message.certificate_expiry_ms.map(Duration::from_millis);
@@ -103,7 +103,7 @@ fn start_rotation(old: &Cluster, expiry: Option<Duration>) -> Result<Cluster, St
 }
 
 /// Returns the progress of the nodes towards the newest root CA.
-fn progress(state: &State, cluster: &Cluster) -> v1::SwarmRootAnswer {
+fn progress(state: &State, cluster: &Cluster) -> wire::SwarmRootAnswer {
     let newest = cluster.roots().issuer;
     let count = |holds: fn(&Roots) -> &[u8; 32]| {
         let roots = state.nodes().filter_map(|it| it.description.roots);
@@ -119,7 +119,7 @@ fn progress(state: &State, cluster: &Cluster) -> v1::SwarmRootAnswer {
         .filter(|it| it.description.roots != Some(whole));
     let mut behind: Vec<&Arc<Node>> = behind.collect();
     behind.sort_by_key(|node| node.status.state == NodeState::Down);
-    v1::SwarmRootAnswer {
+    wire::SwarmRootAnswer {
         root: cluster.authority.certificate.clone(),
         next: match &cluster.rotation {
             Some(Rotation::Begun { next, .. }) => Some(next.certificate.clone()),

@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
 use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 use skep_proto::token::TokenRole;
-use skep_proto::wire::v2::routing_server::Routing;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
+use skep_proto::wire::routing_server::Routing;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status};
 
@@ -35,8 +34,8 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Routing for Control {
     async fn list_routes(
         &self,
-        request: Request<v2::ListRoutesRequest>,
-    ) -> RpcResult<v2::ListRoutesResponse> {
+        request: Request<wire::ListRoutesRequest>,
+    ) -> RpcResult<wire::ListRoutesResponse> {
         let state = self.read().await?;
         let served = routes::served(&state);
         let wanted = certificates::wanted(&state, &served);
@@ -52,7 +51,7 @@ impl Routing for Control {
                 it.obstacle(&state, self.store.now())
                     .unwrap_or_else(|| "being issued".to_owned())
             });
-            message!(v2::RouteEntry {
+            wire::RouteEntry {
                 url: route.url(),
                 service: service.spec.name.clone(),
                 service_id: service.id.to_string(),
@@ -64,27 +63,29 @@ impl Routing for Control {
                     .last_failure(&state, &route.url())
                     .unwrap_or_default(),
                 needs: needs(&served, service, route),
-            })
+                ..Default::default()
+            }
         });
         let mut routes = Vec::from_iter(entries);
         routes.sort_by(|one, other| one.url.cmp(&other.url));
         let root = state
             .route_key(routes::calls::INTERNAL_CA)
             .and_then(|(_, it)| pem::split_root(it));
-        Ok(Response::new(message!(v2::ListRoutesResponse {
+        Ok(Response::new(wire::ListRoutesResponse {
             routes,
             warnings: self.route_warnings(&state, &served),
             settings: state
                 .route_settings()
                 .shown(is_administrator(&state, request.metadata())),
             internal_ca: root.map_or("", |(certificate, _)| certificate).to_owned(),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn update_route_settings(
         &self,
-        request: Request<v2::UpdateRouteSettingsRequest>,
-    ) -> RpcResult<v2::UpdateRouteSettingsResponse> {
+        request: Request<wire::UpdateRouteSettingsRequest>,
+    ) -> RpcResult<wire::UpdateRouteSettingsResponse> {
         let mut message = request.into_inner();
         if let Some(roots) = message
             .settings
@@ -119,29 +120,29 @@ impl Routing for Control {
 
     async fn plan_migration(
         &self,
-        request: Request<v2::PlanMigrationRequest>,
-    ) -> RpcResult<v2::PlanMigrationResponse> {
+        request: Request<wire::PlanMigrationRequest>,
+    ) -> RpcResult<wire::PlanMigrationResponse> {
         let state = self.read().await?;
         let plan = migration::plan(&state, &request.get_ref().settings)
             .map_err(Status::invalid_argument)?;
-        let sites = plan.sites.into_iter().map(|site| {
-            message!(v2::PlannedSite {
-                url: site.url,
-                service: site.service,
-                obstacle: site.obstacle,
-                note: site.note,
-            })
+        let sites = plan.sites.into_iter().map(|site| wire::PlannedSite {
+            url: site.url,
+            service: site.service,
+            obstacle: site.obstacle,
+            note: site.note,
+            ..Default::default()
         });
-        Ok(Response::new(message!(v2::PlanMigrationResponse {
+        Ok(Response::new(wire::PlanMigrationResponse {
             sites: sites.collect(),
             warnings: plan.warnings,
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn read_access_logs(
         &self,
-        request: Request<v2::ReadAccessLogsRequest>,
-    ) -> RpcResult<v2::ReadAccessLogsResponse> {
+        request: Request<wire::ReadAccessLogsRequest>,
+    ) -> RpcResult<wire::ReadAccessLogsResponse> {
         let state = self.read().await?;
         access_log::read(&state, &self.nodes, request.into_inner())
             .await
@@ -150,8 +151,8 @@ impl Routing for Control {
 
     async fn renew_certificate(
         &self,
-        request: Request<v2::RenewCertificateRequest>,
-    ) -> RpcResult<v2::RenewCertificateResponse> {
+        request: Request<wire::RenewCertificateRequest>,
+    ) -> RpcResult<wire::RenewCertificateResponse> {
         let host = request.get_ref().host.to_ascii_lowercase();
         let change = |state: &State| {
             let order = certificates::wanted(state, &routes::served(state)).remove(&host);

@@ -10,7 +10,7 @@ use skep_proto::limits::REASON;
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{NodeSpec, Role};
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::{self, WireError, WireId};
 use tonic::{Request, Response, Status};
 
 use super::images::image_options;
@@ -37,7 +37,7 @@ where
     wire::message(message, "spec").map_err(|error| errors::malformed(&error))
 }
 
-fn stale(read: Option<v1::Read>) -> bool {
+fn stale(read: Option<wire::Read>) -> bool {
     read.is_some_and(|read| read.stale)
 }
 
@@ -58,23 +58,26 @@ fn run(only_try: bool) -> RunMode {
 }
 
 #[tonic::async_trait]
-impl v1::control_server::Control for Control {
+impl wire::control_server::Control for Control {
     type WatchServiceStream = watch::ProgressStream;
     type EventsStream = events::EventStream;
 
-    async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<events::EventStream> {
+    async fn events(
+        &self,
+        request: Request<wire::EventsRequest>,
+    ) -> RpcResult<events::EventStream> {
         let events = self.event_stream(request.into_inner()).await?;
         Ok(Response::new(events))
     }
 
     async fn create_service(
         &self,
-        request: Request<v1::CreateServiceRequest>,
-    ) -> RpcResult<v1::CreateServiceAnswer> {
+        request: Request<wire::CreateServiceRequest>,
+    ) -> RpcResult<wire::CreateServiceAnswer> {
         let message = request.into_inner();
         let spec: ServiceSpec = spec(message.spec)?;
         limits::images(&spec, None)?;
-        let from = v1::RegistryAuthFrom::Spec;
+        let from = wire::RegistryAuthFrom::Spec;
         let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;
         image.keep_platforms = message.keep_platforms;
         let author = author(message.by, message.why)?;
@@ -82,7 +85,7 @@ impl v1::control_server::Control for Control {
         let mut warnings = super::warnings::of_new(&self.store.stale(), &spec);
         let (id, unresolved) = self.create(request, spec, image, author).await?;
         warnings.extend(unresolved);
-        Ok(Response::new(v1::CreateServiceAnswer {
+        Ok(Response::new(wire::CreateServiceAnswer {
             id: id.to_bytes(),
             warnings,
         }))
@@ -90,8 +93,8 @@ impl v1::control_server::Control for Control {
 
     async fn update_service(
         &self,
-        request: Request<v1::UpdateServiceRequest>,
-    ) -> RpcResult<v1::UpdateServiceAnswer> {
+        request: Request<wire::UpdateServiceRequest>,
+    ) -> RpcResult<wire::UpdateServiceAnswer> {
         let always_revises = skep_proto::engine_api::is_caller(&request);
         let mut message = request.into_inner();
         if let Ok(old) = self
@@ -123,15 +126,15 @@ impl v1::control_server::Control for Control {
 
     async fn check_changes(
         &self,
-        request: Request<tonic::Streaming<v1::PlannedChange>>,
-    ) -> RpcResult<v1::CheckChangesAnswer> {
+        request: Request<tonic::Streaming<wire::PlannedChange>>,
+    ) -> RpcResult<wire::CheckChangesAnswer> {
         self.dry_run(request.into_inner()).await.map(Response::new)
     }
 
     async fn rollback_service(
         &self,
-        request: Request<v1::RollbackServiceRequest>,
-    ) -> RpcResult<v1::UpdateServiceAnswer> {
+        request: Request<wire::RollbackServiceRequest>,
+    ) -> RpcResult<wire::UpdateServiceAnswer> {
         let always_revises = skep_proto::engine_api::is_caller(&request);
         let message = request.into_inner();
         let req = ChangeRequest {
@@ -148,14 +151,14 @@ impl v1::control_server::Control for Control {
 
     async fn change_rollout(
         &self,
-        request: Request<v1::ChangeRolloutRequest>,
-    ) -> RpcResult<v1::UpdateServiceAnswer> {
+        request: Request<wire::ChangeRolloutRequest>,
+    ) -> RpcResult<wire::UpdateServiceAnswer> {
         let message = request.into_inner();
-        let turn = match v1::RolloutAction::try_from(message.action) {
-            Ok(v1::RolloutAction::Pause) => UpdateAction::Pause,
-            Ok(v1::RolloutAction::Resume) => UpdateAction::Resume,
-            Ok(v1::RolloutAction::Promote) => UpdateAction::Promote,
-            Ok(v1::RolloutAction::Abort) => UpdateAction::Abort,
+        let turn = match wire::RolloutAction::try_from(message.action) {
+            Ok(wire::RolloutAction::Pause) => UpdateAction::Pause,
+            Ok(wire::RolloutAction::Resume) => UpdateAction::Resume,
+            Ok(wire::RolloutAction::Promote) => UpdateAction::Promote,
+            Ok(wire::RolloutAction::Abort) => UpdateAction::Abort,
             _ => return Err(Status::invalid_argument("action: has no value")),
         };
         let req = ChangeRequest {
@@ -172,8 +175,8 @@ impl v1::control_server::Control for Control {
 
     async fn remove_service(
         &self,
-        request: Request<v1::RemoveServiceRequest>,
-    ) -> RpcResult<v1::RemoveServiceAnswer> {
+        request: Request<wire::RemoveServiceRequest>,
+    ) -> RpcResult<wire::RemoveServiceAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let response = retry_on_conflict(|| self.remove(request, &message.reference)).await?;
@@ -182,8 +185,8 @@ impl v1::control_server::Control for Control {
 
     async fn rebalance_services(
         &self,
-        request: Request<v1::RebalanceServicesRequest>,
-    ) -> RpcResult<v1::RebalanceServicesAnswer> {
+        request: Request<wire::RebalanceServicesRequest>,
+    ) -> RpcResult<wire::RebalanceServicesAnswer> {
         let message = request.into_inner();
         limits::filters("references", &message.references)?;
         let response = self.rebalance(&message.references, run(message.only_try));
@@ -192,15 +195,18 @@ impl v1::control_server::Control for Control {
 
     async fn list_services(
         &self,
-        request: Request<v1::ListServicesRequest>,
-    ) -> RpcResult<v1::ListServicesAnswer> {
+        request: Request<wire::ListServicesRequest>,
+    ) -> RpcResult<wire::ListServicesAnswer> {
         let with_previous = skep_proto::engine_api::is_caller(&request);
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         super::service_list::list(&state, &message, with_previous).map(Response::new)
     }
 
-    async fn get_service(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::ServiceEntry> {
+    async fn get_service(
+        &self,
+        request: Request<wire::GetRequest>,
+    ) -> RpcResult<wire::ServiceEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.service(&message.reference)?;
@@ -209,15 +215,15 @@ impl v1::control_server::Control for Control {
 
     async fn watch_service(
         &self,
-        request: Request<v1::WatchServiceRequest>,
+        request: Request<wire::WatchServiceRequest>,
     ) -> RpcResult<watch::ProgressStream> {
         Ok(Response::new(self.snapshots(request.into_inner()).await?))
     }
 
     async fn list_tasks(
         &self,
-        request: Request<v1::ListTasksRequest>,
-    ) -> RpcResult<v1::ListTasksAnswer> {
+        request: Request<wire::ListTasksRequest>,
+    ) -> RpcResult<wire::ListTasksAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         Ok(Response::new(tasks::list(
@@ -227,7 +233,7 @@ impl v1::control_server::Control for Control {
         )?))
     }
 
-    async fn get_task(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::TaskEntry> {
+    async fn get_task(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::TaskEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.task(&message.reference)?;
@@ -238,7 +244,7 @@ impl v1::control_server::Control for Control {
         )))
     }
 
-    async fn why_task(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::WhyTaskAnswer> {
+    async fn why_task(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::WhyTaskAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.task(&message.reference)?;
@@ -251,8 +257,8 @@ impl v1::control_server::Control for Control {
 
     async fn list_nodes(
         &self,
-        request: Request<v1::ListNodesRequest>,
-    ) -> RpcResult<v1::ListNodesAnswer> {
+        request: Request<wire::ListNodesRequest>,
+    ) -> RpcResult<wire::ListNodesAnswer> {
         let message = request.into_inner();
         limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
@@ -267,10 +273,10 @@ impl v1::control_server::Control for Control {
             .filter(passes)
             .map(|it| self.show_node(&state, it))
             .collect();
-        Ok(Response::new(v1::ListNodesAnswer { nodes }))
+        Ok(Response::new(wire::ListNodesAnswer { nodes }))
     }
 
-    async fn get_node(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::NodeEntry> {
+    async fn get_node(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::NodeEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = resolve::node(&state, &message.reference)?;
@@ -279,8 +285,8 @@ impl v1::control_server::Control for Control {
 
     async fn update_node(
         &self,
-        request: Request<v1::UpdateNodeRequest>,
-    ) -> RpcResult<v1::NodeEntry> {
+        request: Request<wire::UpdateNodeRequest>,
+    ) -> RpcResult<wire::NodeEntry> {
         let message = request.into_inner();
         let spec: NodeSpec = spec(message.spec)?;
         let request = request_id(&message.request)?;
@@ -292,7 +298,10 @@ impl v1::control_server::Control for Control {
         Ok(Response::new(self.show_node(&state, &found)))
     }
 
-    async fn drain_node(&self, request: Request<v1::DrainNodeRequest>) -> RpcResult<v1::NodeEntry> {
+    async fn drain_node(
+        &self,
+        request: Request<wire::DrainNodeRequest>,
+    ) -> RpcResult<wire::NodeEntry> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let id = retry_on_conflict(|| self.start_drain(request, &message.reference, message.force))
@@ -304,35 +313,37 @@ impl v1::control_server::Control for Control {
 
     async fn remove_node(
         &self,
-        request: Request<v1::RemoveNodeRequest>,
-    ) -> RpcResult<v1::RemoveNodeAnswer> {
+        request: Request<wire::RemoveNodeRequest>,
+    ) -> RpcResult<wire::RemoveNodeAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let id = retry_on_conflict(|| self.remove_nod(request, &message.reference, message.force))
             .await?;
-        Ok(Response::new(v1::RemoveNodeAnswer { id: id.to_bytes() }))
+        Ok(Response::new(wire::RemoveNodeAnswer { id: id.to_bytes() }))
     }
 
     async fn remove_manager(
         &self,
-        request: Request<v1::RemoveManagerRequest>,
-    ) -> RpcResult<v1::RemoveManagerAnswer> {
+        request: Request<wire::RemoveManagerRequest>,
+    ) -> RpcResult<wire::RemoveManagerAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let id = self
             .remove_mgr(request, &message.reference, message.force)
             .await?;
-        Ok(Response::new(v1::RemoveManagerAnswer { id: id.to_bytes() }))
+        Ok(Response::new(wire::RemoveManagerAnswer {
+            id: id.to_bytes(),
+        }))
     }
 
     async fn create_network(
         &self,
-        request: Request<v1::CreateNetworkRequest>,
-    ) -> RpcResult<v1::CreateNetworkAnswer> {
+        request: Request<wire::CreateNetworkRequest>,
+    ) -> RpcResult<wire::CreateNetworkAnswer> {
         let message = request.into_inner();
         let spec: NetworkSpec = spec(message.spec)?;
         let id = self.create_net(request_id(&message.request)?, spec).await?;
-        Ok(Response::new(v1::CreateNetworkAnswer {
+        Ok(Response::new(wire::CreateNetworkAnswer {
             id: id.to_bytes(),
             warnings: super::warnings::of_network(&self.store.stale(), id),
         }))
@@ -340,8 +351,8 @@ impl v1::control_server::Control for Control {
 
     async fn list_networks(
         &self,
-        request: Request<v1::ListNetworksRequest>,
-    ) -> RpcResult<v1::ListNetworksAnswer> {
+        request: Request<wire::ListNetworksRequest>,
+    ) -> RpcResult<wire::ListNetworksAnswer> {
         let message = request.into_inner();
         limits::filters("references", &message.references)?;
         let state = self.read_as(stale(message.read)).await?;
@@ -358,10 +369,13 @@ impl v1::control_server::Control for Control {
         let networks = visible
             .map(|network| show::network(&state, network, !access.owns(&network.spec.labels)))
             .collect();
-        Ok(Response::new(v1::ListNetworksAnswer { networks }))
+        Ok(Response::new(wire::ListNetworksAnswer { networks }))
     }
 
-    async fn get_network(&self, r: Request<v1::GetNetworkRequest>) -> RpcResult<v1::NetworkEntry> {
+    async fn get_network(
+        &self,
+        r: Request<wire::GetNetworkRequest>,
+    ) -> RpcResult<wire::NetworkEntry> {
         let message = r.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let access = Access::current(&state)?;
@@ -372,19 +386,21 @@ impl v1::control_server::Control for Control {
 
     async fn remove_network(
         &self,
-        request: Request<v1::RemoveNetworkRequest>,
-    ) -> RpcResult<v1::RemoveNetworkAnswer> {
+        request: Request<wire::RemoveNetworkRequest>,
+    ) -> RpcResult<wire::RemoveNetworkAnswer> {
         let message = request.into_inner();
         let id = self
             .remove_net(request_id(&message.request)?, &message.reference)
             .await?;
-        Ok(Response::new(v1::RemoveNetworkAnswer { id: id.to_bytes() }))
+        Ok(Response::new(wire::RemoveNetworkAnswer {
+            id: id.to_bytes(),
+        }))
     }
 
     async fn create_file(
         &self,
-        request: Request<v1::CreateFileRequest>,
-    ) -> RpcResult<v1::CreateFileAnswer> {
+        request: Request<wire::CreateFileRequest>,
+    ) -> RpcResult<wire::CreateFileAnswer> {
         Ok(Response::new(
             self.handle_create_file(request.into_inner()).await?,
         ))
@@ -392,14 +408,14 @@ impl v1::control_server::Control for Control {
 
     async fn list_files(
         &self,
-        request: Request<v1::ListFilesRequest>,
-    ) -> RpcResult<v1::ListFilesAnswer> {
+        request: Request<wire::ListFilesRequest>,
+    ) -> RpcResult<wire::ListFilesAnswer> {
         Ok(Response::new(
             self.handle_list_files(request.into_inner()).await?,
         ))
     }
 
-    async fn get_file(&self, request: Request<v1::GetFileRequest>) -> RpcResult<v1::FileEntry> {
+    async fn get_file(&self, request: Request<wire::GetFileRequest>) -> RpcResult<wire::FileEntry> {
         Ok(Response::new(
             self.handle_get_file(request.into_inner()).await?,
         ))
@@ -407,8 +423,8 @@ impl v1::control_server::Control for Control {
 
     async fn remove_file(
         &self,
-        request: Request<v1::RemoveFileRequest>,
-    ) -> RpcResult<v1::RemoveFileAnswer> {
+        request: Request<wire::RemoveFileRequest>,
+    ) -> RpcResult<wire::RemoveFileAnswer> {
         Ok(Response::new(
             self.handle_remove_file(request.into_inner()).await?,
         ))
@@ -416,8 +432,8 @@ impl v1::control_server::Control for Control {
 
     async fn rotate_file(
         &self,
-        request: Request<v1::RotateFileRequest>,
-    ) -> RpcResult<v1::RotateFileAnswer> {
+        request: Request<wire::RotateFileRequest>,
+    ) -> RpcResult<wire::RotateFileAnswer> {
         Ok(Response::new(
             self.handle_rotate_file(request.into_inner()).await?,
         ))
@@ -425,29 +441,29 @@ impl v1::control_server::Control for Control {
 
     async fn put_image(
         &self,
-        request: Request<v1::PutImageRequest>,
-    ) -> RpcResult<v1::PutImageAnswer> {
+        request: Request<wire::PutImageRequest>,
+    ) -> RpcResult<wire::PutImageAnswer> {
         let message = request.into_inner();
         let image: Image =
             wire::message(message.image, "image").map_err(|error| errors::malformed(&error))?;
         self.put_img(request_id(&message.request)?, image).await?;
-        Ok(Response::new(v1::PutImageAnswer {}))
+        Ok(Response::new(wire::PutImageAnswer {}))
     }
 
     async fn forget_image(
         &self,
-        request: Request<v1::ForgetImageRequest>,
-    ) -> RpcResult<v1::ForgetImageAnswer> {
+        request: Request<wire::ForgetImageRequest>,
+    ) -> RpcResult<wire::ForgetImageAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let known = self.untag_image(request, &message.name).await?;
-        Ok(Response::new(v1::ForgetImageAnswer { known }))
+        Ok(Response::new(wire::ForgetImageAnswer { known }))
     }
 
     async fn replicate_image(
         &self,
-        request: Request<v1::ReplicateImageRequest>,
-    ) -> RpcResult<v1::ReplicateImageAnswer> {
+        request: Request<wire::ReplicateImageRequest>,
+    ) -> RpcResult<wire::ReplicateImageAnswer> {
         let image = wire::digest(&request.into_inner().image, "image");
         let image = image.map_err(|error| errors::malformed(&error))?;
         Ok(Response::new(self.replicate(image).await?))
@@ -455,21 +471,21 @@ impl v1::control_server::Control for Control {
 
     async fn list_images(
         &self,
-        request: Request<v1::ListImagesRequest>,
-    ) -> RpcResult<v1::ListImagesAnswer> {
+        request: Request<wire::ListImagesRequest>,
+    ) -> RpcResult<wire::ListImagesAnswer> {
         let state = self.read_as(stale(request.into_inner().read)).await?;
         let images = state.images().map(|it| self.show_image(it)).collect();
-        Ok(Response::new(v1::ListImagesAnswer { images }))
+        Ok(Response::new(wire::ListImagesAnswer { images }))
     }
 
     async fn get_cluster(
         &self,
-        request: Request<v1::GetClusterRequest>,
-    ) -> RpcResult<v1::ClusterEntry> {
+        request: Request<wire::GetClusterRequest>,
+    ) -> RpcResult<wire::ClusterEntry> {
         let state = self.read_as(stale(request.into_inner().read)).await?;
         let mut entry = self.show_cluster(&*self.cluster(&state)?);
         if Access::current(&state)?.is_limited() {
-            entry = v1::ClusterEntry {
+            entry = wire::ClusterEntry {
                 id: entry.id,
                 created_ms: entry.created_ms,
                 feature_level: entry.feature_level,
@@ -481,8 +497,8 @@ impl v1::control_server::Control for Control {
 
     async fn update_cluster(
         &self,
-        request: Request<v1::UpdateClusterRequest>,
-    ) -> RpcResult<v1::ClusterEntry> {
+        request: Request<wire::UpdateClusterRequest>,
+    ) -> RpcResult<wire::ClusterEntry> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let settings = Settings::try_from(message).map_err(|error| errors::malformed(&error))?;
@@ -492,8 +508,8 @@ impl v1::control_server::Control for Control {
 
     async fn unlock_key(
         &self,
-        request: Request<v1::UnlockKeyRequest>,
-    ) -> RpcResult<v1::UnlockKeyAnswer> {
+        request: Request<wire::UnlockKeyRequest>,
+    ) -> RpcResult<wire::UnlockKeyAnswer> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let response = retry_on_conflict(|| self.unlock_with(request, message.rotate)).await?;
@@ -502,19 +518,19 @@ impl v1::control_server::Control for Control {
 
     async fn swarm_root(
         &self,
-        request: Request<v1::SwarmRootRequest>,
-    ) -> RpcResult<v1::SwarmRootAnswer> {
+        request: Request<wire::SwarmRootRequest>,
+    ) -> RpcResult<wire::SwarmRootAnswer> {
         Ok(Response::new(self.root(request.into_inner()).await?))
     }
 
     async fn join_tokens(
         &self,
-        request: Request<v1::JoinTokensRequest>,
-    ) -> RpcResult<v1::JoinTokensAnswer> {
+        request: Request<wire::JoinTokensRequest>,
+    ) -> RpcResult<wire::JoinTokensAnswer> {
         let message = request.into_inner();
         let mut rotate = BTreeSet::new();
         for role in &message.rotate {
-            let role: Role = wire::enumeration::<v1::Role, Role>(*role, "rotate")
+            let role: Role = wire::enumeration::<wire::Role, Role>(*role, "rotate")
                 .map_err(|error| errors::malformed(&error))?;
             rotate.insert(role);
         }

@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
 use skep_proto::run::RunClient;
 use skep_proto::spec::ContainerSpec;
-use skep_proto::wire::v2::runs_server::Runs;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::runs_server::Runs;
 use tonic::{Request, Response, Status};
 
 use super::Control;
@@ -24,8 +23,8 @@ use crate::{actor, runs};
 impl Runs for Control {
     async fn start_run(
         &self,
-        request: Request<v2::StartRunRequest>,
-    ) -> Result<Response<v2::StartRunResponse>, Status> {
+        request: Request<wire::StartRunRequest>,
+    ) -> Result<Response<wire::StartRunResponse>, Status> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
         let start = message.start.unwrap_or_default();
@@ -88,14 +87,15 @@ impl Runs for Control {
             )
             .await?;
         }
-        Ok(Response::new(message!(v2::StartRunResponse {
+        Ok(Response::new(wire::StartRunResponse {
             name,
-            warnings
-        })))
+            warnings,
+            ..Default::default()
+        }))
     }
 }
 
-fn set_command(container: &mut ContainerSpec, start: v1::ExecStart, entrypoint: Option<String>) {
+fn set_command(container: &mut ContainerSpec, start: wire::ExecStart, entrypoint: Option<String>) {
     // As in Docker, another entrypoint does not get the arguments of the first.
     if entrypoint.is_some() || !start.args.is_empty() {
         container.args = start.args;

@@ -7,13 +7,12 @@ use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::image::Digest;
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
 use skep_proto::service::Service;
 use skep_proto::spec::PullPolicy;
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::v2::scheduling_server::Scheduling;
-use skep_proto::wire::{self, WireId, v2};
+use skep_proto::wire::scheduling_server::Scheduling;
+use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::{Control, Unresolved, retry_on_conflict, services};
@@ -31,10 +30,10 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl Scheduling for Control {
     async fn list_jobs(
         &self,
-        request: Request<v2::ListJobsRequest>,
-    ) -> RpcResult<v2::ListJobsResponse> {
+        request: Request<wire::ListJobsRequest>,
+    ) -> RpcResult<wire::ListJobsResponse> {
         let (state, reference) = (self.read().await?, &request.get_ref().job);
-        let mut jobs: Vec<v2::Job> = if reference.is_empty() {
+        let mut jobs: Vec<wire::Job> = if reference.is_empty() {
             let services = state.services().filter(|it| it.removed.is_none());
             services
                 .filter_map(|it| show(&state, it, false).ok())
@@ -44,10 +43,16 @@ impl Scheduling for Control {
             vec![show(&state, &service, true).map_err(Status::failed_precondition)?]
         };
         jobs.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(Response::new(message!(v2::ListJobsResponse { jobs })))
+        Ok(Response::new(wire::ListJobsResponse {
+            jobs,
+            ..Default::default()
+        }))
     }
 
-    async fn run_job(&self, request: Request<v2::RunJobRequest>) -> RpcResult<v2::RunJobResponse> {
+    async fn run_job(
+        &self,
+        request: Request<wire::RunJobRequest>,
+    ) -> RpcResult<wire::RunJobResponse> {
         let message = request.get_ref();
         let id = wire::request_id(&message.request).map_err(|it| errors::malformed(&it))?;
         let job = retry_on_conflict(|| {
@@ -63,16 +68,17 @@ impl Scheduling for Control {
         let run = run.ok_or_else(|| {
             Status::not_found("the run was started, but is no longer in the job's history")
         })?;
-        Ok(Response::new(message!(v2::RunJobResponse {
+        Ok(Response::new(wire::RunJobResponse {
             job_id: job.to_string(),
-            number: run.number
-        })))
+            number: run.number,
+            ..Default::default()
+        }))
     }
 
     async fn suspend_job(
         &self,
-        request: Request<v2::SuspendJobRequest>,
-    ) -> RpcResult<v2::SuspendJobResponse> {
+        request: Request<wire::SuspendJobRequest>,
+    ) -> RpcResult<wire::SuspendJobResponse> {
         let message = request.get_ref();
         let id = wire::request_id(&message.request).map_err(|it| errors::malformed(&it))?;
         retry_on_conflict(|| {
@@ -81,13 +87,13 @@ impl Scheduling for Control {
             })
         })
         .await?;
-        Ok(Response::new(v2::SuspendJobResponse::default()))
+        Ok(Response::new(wire::SuspendJobResponse::default()))
     }
 
     async fn list_unreachable_tasks(
         &self,
-        _: Request<v2::ListUnreachableTasksRequest>,
-    ) -> Result<Response<v2::ListUnreachableTasksResponse>, Status> {
+        _: Request<wire::ListUnreachableTasksRequest>,
+    ) -> Result<Response<wire::ListUnreachableTasksResponse>, Status> {
         let state = self.read().await?;
         let unreachable = state.tasks().filter(|task| {
             task.desired == TaskState::Running
@@ -95,25 +101,29 @@ impl Scheduling for Control {
                 && !state.serving(task).is_reachable()
         });
         let tasks = unreachable.map(|task| task.id.to_bytes()).collect();
-        Ok(Response::new(message!(v2::ListUnreachableTasksResponse {
-            tasks
-        })))
+        Ok(Response::new(wire::ListUnreachableTasksResponse {
+            tasks,
+            ..Default::default()
+        }))
     }
 
     async fn move_task(
         &self,
-        request: Request<v2::MoveTaskRequest>,
-    ) -> RpcResult<v2::MoveTaskResponse> {
+        request: Request<wire::MoveTaskRequest>,
+    ) -> RpcResult<wire::MoveTaskResponse> {
         let message = request.get_ref();
         let obstacle = retry_on_conflict(|| self.move_off(&message.service, &message.node)).await?;
         let obstacle = obstacle.unwrap_or_default();
-        Ok(Response::new(message!(v2::MoveTaskResponse { obstacle })))
+        Ok(Response::new(wire::MoveTaskResponse {
+            obstacle,
+            ..Default::default()
+        }))
     }
 
     async fn predict_losses(
         &self,
-        request: Request<v2::PredictLossesRequest>,
-    ) -> RpcResult<v2::PredictLossesResponse> {
+        request: Request<wire::PredictLossesRequest>,
+    ) -> RpcResult<wire::PredictLossesResponse> {
         let state = self.read().await?;
         let (voters, now) = (self.store.voters(&state), self.store.now());
         let seen = self.live.seen(Instant::now(), state.meta().looked);
@@ -140,7 +150,7 @@ impl Scheduling for Control {
             )));
             let is_whole =
                 found.unplaced.is_empty() && found.volumes.is_empty() && images.is_empty();
-            losses.push(message!(v2::PredictedLoss {
+            losses.push(wire::PredictedLoss {
                 name,
                 survives: is_whole && !loses_quorum && refusals.is_empty(),
                 loses_quorum,
@@ -149,11 +159,13 @@ impl Scheduling for Control {
                 volumes: Vec::from_iter(found.volumes),
                 images: Vec::from_iter(images),
                 refusals,
-            }));
+                ..Default::default()
+            });
         }
-        Ok(Response::new(message!(v2::PredictLossesResponse {
-            losses
-        })))
+        Ok(Response::new(wire::PredictLossesResponse {
+            losses,
+            ..Default::default()
+        }))
     }
 }
 
@@ -221,7 +233,7 @@ fn groups(state: &State, by: &str) -> Result<Vec<(String, BTreeSet<NodeId>)>, St
         .collect())
 }
 
-fn show(state: &State, service: &Service, in_full: bool) -> Result<v2::Job, String> {
+fn show(state: &State, service: &Service, in_full: bool) -> Result<wire::Job, String> {
     let schedule = cron::options(service)?.schedule_text();
     let job = state.job(service.id).cloned().unwrap_or_default();
     let shown = job
@@ -236,17 +248,18 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<v2::Job, Stri
         let pending = run
             .is_active()
             .then(|| plan::cron::pending_reason(state, service, run));
-        message!(v2::JobRun {
+        wire::JobRun {
             number: run.number,
-            status: v2::RunStatus::from(run.status).into(),
+            status: wire::RunStatus::from(run.status).into(),
             scheduled_ms: run.scheduled.map(WallTime::unix_millis),
             started_ms: run.started.1.unix_millis(),
             ended_ms: run.ended.map(|(_, it)| it.unix_millis()),
             message: pending.flatten().unwrap_or_else(|| run.message.clone()),
             tasks: tasks.map(|it| it.id.to_string()).collect(),
-        })
+            ..Default::default()
+        }
     });
-    Ok(message!(v2::Job {
+    Ok(wire::Job {
         id: service.id.to_string(),
         name: service.spec.name.clone(),
         suspended: job.suspended,
@@ -257,7 +270,8 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<v2::Job, Stri
         schedule,
         last_success_ms: job.last_success.map(WallTime::unix_millis),
         runs: shown.collect(),
-    }))
+        ..Default::default()
+    })
 }
 
 impl Control {

@@ -6,7 +6,7 @@ use prost::Message;
 use skep_proto::ids::ServiceId;
 use skep_proto::limits::{FILTERS, SERVICE_PAGE};
 use skep_proto::service::Service;
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tonic::Status;
 
 use super::show;
@@ -18,16 +18,16 @@ use crate::state::State;
 /// The services that `request` selects, ascending by ID: one page, or all of them for a client that asks for no pages.
 pub(super) fn list(
     state: &State,
-    request: &v1::ListServicesRequest,
+    request: &wire::ListServicesRequest,
     with_previous: bool,
-) -> Result<v1::ListServicesAnswer, Status> {
+) -> Result<wire::ListServicesAnswer, Status> {
     limits::check(FILTERS, "labels", request.labels.len())?;
     limits::filters("references", &request.references)?;
     let token = Some(&request.page_token).filter(|it| !it.is_empty());
     let after = token.map(|it| wire::id::<ServiceId>(it, "page_token"));
     let mut last = after.transpose().map_err(|it| errors::malformed(&it))?;
     let size = usize::try_from(request.page_size).unwrap_or(usize::MAX);
-    let (mut page, mut bytes) = (v1::ListServicesAnswer::default(), 0);
+    let (mut page, mut bytes) = (wire::ListServicesAnswer::default(), 0);
     let access = Access::current(state)?;
     for service in state.services().filter(|service| access.sees(service)) {
         if Some(service.id) <= last || !matches(request, service) {
@@ -49,9 +49,9 @@ pub(super) fn list(
 fn entry(
     state: &State,
     service: &Service,
-    request: &v1::ListServicesRequest,
+    request: &wire::ListServicesRequest,
     with_previous: bool,
-) -> v1::ServiceEntry {
+) -> wire::ServiceEntry {
     let mut listed = service.clone();
     let previous = service.before_last_request().map(|it| it.number);
     listed.history.retain(|it| {
@@ -66,7 +66,7 @@ fn entry(
     show::service_entry(state, &listed, counted)
 }
 
-fn matches(request: &v1::ListServicesRequest, service: &Arc<Service>) -> bool {
+fn matches(request: &wire::ListServicesRequest, service: &Arc<Service>) -> bool {
     let spec = &service.spec;
     let named =
         |text: &String| spec.name.starts_with(text) || service.id.to_string().starts_with(text);

@@ -9,7 +9,7 @@ use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{PortSpec, Protocol, ServiceSpec};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use skep_proto::{option, validate};
 use tonic::Status;
 
@@ -59,7 +59,7 @@ impl Control {
         &self,
         request: RequestId,
         reference: &str,
-    ) -> Result<v1::RemoveServiceAnswer, Status> {
+    ) -> Result<wire::RemoveServiceAnswer, Status> {
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
             return Ok(removed(&state, id));
@@ -86,11 +86,11 @@ impl Control {
 
 /// Builds the response for the removal of a service and its job. A repeated request gets the same response while they
 /// still exist.
-fn removed(state: &State, id: ServiceId) -> v1::RemoveServiceAnswer {
+fn removed(state: &State, id: ServiceId) -> wire::RemoveServiceAnswer {
     let service = state.service(id);
     let before = service.and_then(|it| it.update.as_ref()?.before);
     let job = before.and_then(|before| state.service(before.job));
-    v1::RemoveServiceAnswer {
+    wire::RemoveServiceAnswer {
         id: id.to_bytes(),
         job: job.map(|job| job.id.to_bytes()).unwrap_or_default(),
         job_name: job.map(|job| job.spec.name.clone()).unwrap_or_default(),
@@ -126,7 +126,7 @@ pub(super) fn new_service(
 }
 
 /// Restores the settings of `old` that an older client has dropped from its request.
-pub(crate) fn keep_unknown_settings(request: &mut v1::UpdateServiceRequest, old: &ServiceSpec) {
+pub(crate) fn keep_unknown_settings(request: &mut wire::UpdateServiceRequest, old: &ServiceSpec) {
     let is_older = request.client_level < Feature::Fencing.level();
     if let Some(spec) = request.spec.as_mut().filter(|_| is_older) {
         spec.autoscale = spec.autoscale.or(old.autoscale.map(Into::into));

@@ -11,7 +11,7 @@ use skep_proto::level::Feature;
 use skep_proto::node::NodeState;
 use skep_proto::option::VolumeLoss;
 use skep_proto::unlock::UnlockKey;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::{self, WireError};
 use tonic::Status;
 
 use super::Control;
@@ -48,10 +48,10 @@ pub(super) struct Settings {
     pub(super) labels: Option<BTreeMap<String, String>>,
 }
 
-impl TryFrom<v1::UpdateClusterRequest> for Settings {
+impl TryFrom<wire::UpdateClusterRequest> for Settings {
     type Error = WireError;
 
-    fn try_from(message: v1::UpdateClusterRequest) -> Result<Self, WireError> {
+    fn try_from(message: wire::UpdateClusterRequest) -> Result<Self, WireError> {
         let duration = |millis: Option<u64>| millis.map(Duration::from_millis);
         Ok(Self {
             heartbeat: duration(message.heartbeat_ms),
@@ -142,7 +142,7 @@ impl Control {
         &self,
         request: RequestId,
         rotate: bool,
-    ) -> Result<v1::UnlockKeyAnswer, Status> {
+    ) -> Result<wire::UnlockKeyAnswer, Status> {
         let state = self.read().await?;
         let old = self.cluster(&state)?;
         if rotate && state.answered(request).is_none() {
@@ -165,7 +165,7 @@ impl Control {
         let away = state
             .managers()
             .filter(|it| it.status.state == NodeState::Down);
-        Ok(v1::UnlockKeyAnswer {
+        Ok(wire::UnlockKeyAnswer {
             key: cluster
                 .unlock
                 .as_ref()

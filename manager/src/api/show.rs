@@ -10,8 +10,8 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::task::{Task, TaskState};
+use skep_proto::wire;
 use skep_proto::wire::WireId;
-use skep_proto::wire::v1;
 
 use super::Control;
 use super::rollout::ChangeOutcome;
@@ -24,7 +24,7 @@ use crate::state::{State, VolumeUser};
 const MAX_PROBLEMS: usize = 100;
 
 /// Returns a service with its task counts.
-pub(super) fn service(state: &State, service: &Service) -> v1::ServiceEntry {
+pub(super) fn service(state: &State, service: &Service) -> wire::ServiceEntry {
     service_entry(state, service, Some(service))
 }
 
@@ -33,10 +33,10 @@ pub(super) fn service_entry(
     state: &State,
     shown: &Service,
     counted: Option<&Service>,
-) -> v1::ServiceEntry {
+) -> wire::ServiceEntry {
     let summary = counted.map(|it| task_counts(state, it));
-    v1::ServiceEntry {
-        service: Some(v1::Service::from(shown)),
+    wire::ServiceEntry {
+        service: Some(wire::Service::from(shown)),
         running: summary.as_ref().map_or(0, |it| it.running),
         desired: summary.as_ref().map_or(0, |it| it.desired),
         completed: summary.and_then(|it| it.completed),
@@ -45,32 +45,32 @@ pub(super) fn service_entry(
 }
 
 /// Builds the response to a service update.
-pub(super) fn changed(changed: &ChangeOutcome) -> v1::UpdateServiceAnswer {
+pub(super) fn changed(changed: &ChangeOutcome) -> wire::UpdateServiceAnswer {
     let service = &changed.service;
-    v1::UpdateServiceAnswer {
+    wire::UpdateServiceAnswer {
         id: service.id.to_bytes(),
         version: service.version,
         warnings: changed.warnings.clone(),
         revision: changed.revision,
         unchanged: changed.unchanged,
-        spec: Some(v1::ServiceSpec::from(&*service.spec)),
+        spec: Some(wire::ServiceSpec::from(&*service.spec)),
     }
 }
 
 /// Returns a task with its spec and the names of its service and node.
-pub(super) fn task(state: &State, guard: &mut Guard<'_>, task: &Task) -> v1::TaskEntry {
+pub(super) fn task(state: &State, guard: &mut Guard<'_>, task: &Task) -> wire::TaskEntry {
     let spec = state.template(task.service, task.template);
-    v1::TaskEntry {
-        spec: spec.map(|spec| v1::TaskSpec::from(&**spec)),
+    wire::TaskEntry {
+        spec: spec.map(|spec| wire::TaskSpec::from(&**spec)),
         ..watched(state, guard, task)
     }
 }
 
 /// Returns a task without its spec, for progress snapshots: many are sent per second, and each would repeat the spec
 /// for every task. The tasks of one list share a guard, which counts the slots of a service once.
-pub(super) fn watched(state: &State, guard: &mut Guard<'_>, task: &Task) -> v1::TaskEntry {
+pub(super) fn watched(state: &State, guard: &mut Guard<'_>, task: &Task) -> wire::TaskEntry {
     let node = task.node.and_then(|id| state.node(id));
-    let mut shown = v1::Task::from(task);
+    let mut shown = wire::Task::from(task);
     let silent = node.filter(|node| node.status.state == NodeState::Down);
     if let (Some(node), Some(status)) = (silent, shown.status.as_mut())
         && !task.status.state.ended()
@@ -87,7 +87,7 @@ pub(super) fn watched(state: &State, guard: &mut Guard<'_>, task: &Task) -> v1::
         let separator = if status.message.is_empty() { "" } else { "; " };
         status.message = format!("{note}{separator}{}", status.message);
     }
-    v1::TaskEntry {
+    wire::TaskEntry {
         canary: service.is_some_and(|service| is_canary(service, task)),
         task: Some(shown),
         service_name: service.map_or_else(String::new, |it| it.spec.name.clone()),
@@ -118,13 +118,13 @@ fn volume_note(state: &State, task: &Task) -> Option<String> {
 }
 
 /// Returns the host-mode ports of a running task.
-fn own_ports(service: Option<&Arc<Service>>, task: &Task) -> Vec<v1::PortBinding> {
+fn own_ports(service: Option<&Arc<Service>>, task: &Task) -> Vec<wire::PortBinding> {
     if task.status.state != TaskState::Running {
         return Vec::new();
     }
     let all = service.into_iter().flat_map(|service| &service.ports);
     let own = all.filter(|binding| binding.mode == PublishMode::Host);
-    own.map(v1::PortBinding::from).collect()
+    own.map(wire::PortBinding::from).collect()
 }
 
 /// Whether a task is a canary.
@@ -136,19 +136,23 @@ fn is_canary(service: &Service, task: &Task) -> bool {
 }
 
 /// Explains why a task is not running.
-pub(super) fn why(state: &State, pending: &Task, conditions: Conditions<'_>) -> v1::WhyTaskAnswer {
+pub(super) fn why(
+    state: &State,
+    pending: &Task,
+    conditions: Conditions<'_>,
+) -> wire::WhyTaskAnswer {
     let explanation = why::explain(state, pending, conditions);
     let nodes = explanation
         .nodes
         .into_iter()
-        .map(|refused| v1::RefusingNode {
+        .map(|refused| wire::RefusingNode {
             node: refused.node.to_bytes(),
             name: state
                 .node(refused.node)
                 .map_or_else(String::new, |node| node.description.hostname.clone()),
             refused_by: refused.by,
         });
-    v1::WhyTaskAnswer {
+    wire::WhyTaskAnswer {
         task: Some(task(state, &mut Guard::new(state, conditions), pending)),
         reason: explanation.reason,
         nodes: nodes.collect(),
@@ -157,13 +161,13 @@ pub(super) fn why(state: &State, pending: &Task, conditions: Conditions<'_>) -> 
 }
 
 /// Returns a network with its services, or without them if `alone` is set.
-pub(super) fn network(state: &State, network: &Network, alone: bool) -> v1::NetworkEntry {
+pub(super) fn network(state: &State, network: &Network, alone: bool) -> wire::NetworkEntry {
     let services = state
         .users_of_network(network.id)
         .filter(|service| !alone && service.removed.is_none());
     let containers = state.containers_on(network.id).filter(|_| !alone);
-    v1::NetworkEntry {
-        network: Some(v1::Network::from(network)),
+    wire::NetworkEntry {
+        network: Some(wire::Network::from(network)),
         services: services.map(|service| service.spec.name.clone()).collect(),
         addresses: u32::try_from(state.addresses(network.id).count()).unwrap_or(u32::MAX),
         containers: containers.map(|it| it.as_ref().into()).collect(),
@@ -176,7 +180,7 @@ pub(super) fn progress(
     live: &LiveState,
     it: &Service,
     conditions: Conditions<'_>,
-) -> v1::ServiceProgress {
+) -> wire::ServiceProgress {
     let summary = service_summary(state, it);
     let mut problems = problems(state, live, it);
     problems.extend(given_up(it, &summary));
@@ -184,13 +188,13 @@ pub(super) fn progress(
     let first = first.into_iter().flat_map(|job| state.tasks_of(job));
     let tasks = state.tasks_of(it.id).chain(first);
     let tasks = tasks.filter(|task| task.desired <= TaskState::Running);
-    let mut service = v1::Service::from(it);
+    let mut service = wire::Service::from(it);
     // A watcher gets only the history entries of the current revision and of the update's target.
     let to = it.update.as_ref().map(|update| update.to);
     let of_now = |number: u64| number == it.revision || Some(number) == to;
     service.history.retain(|revision| of_now(revision.number));
     let mut guard = Guard::new(state, conditions);
-    v1::ServiceProgress {
+    wire::ServiceProgress {
         service: Some(service),
         tasks: tasks.map(|each| watched(state, &mut guard, each)).collect(),
         running: summary.running,
@@ -250,29 +254,29 @@ fn problems(state: &State, live: &LiveState, it: &Service) -> Vec<String> {
 }
 
 /// Returns the join tokens and the addresses of the managers that are not known to be down.
-pub(super) fn join_tokens(state: &State, cluster: &Cluster) -> v1::JoinTokensAnswer {
+pub(super) fn join_tokens(state: &State, cluster: &Cluster) -> wire::JoinTokensAnswer {
     let reachable = state
         .nodes()
         .filter(|node| node.status.state != NodeState::Down);
     let managers = reachable.filter_map(|node| node.manager.as_ref());
     let token = |secret| JoinToken::new(&cluster.authority.certificate, secret).to_string();
-    v1::JoinTokensAnswer {
+    wire::JoinTokensAnswer {
         worker: token(cluster.tokens.worker),
         manager: token(cluster.tokens.manager),
         managers: managers
-            .map(|manager| v1::Address::from(manager.address))
+            .map(|manager| wire::Address::from(manager.address))
             .collect(),
     }
 }
 
 impl Control {
     /// Returns the cluster without its secrets.
-    pub(super) fn show_cluster(&self, cluster: &Cluster) -> v1::ClusterEntry {
-        v1::ClusterEntry {
+    pub(super) fn show_cluster(&self, cluster: &Cluster) -> wire::ClusterEntry {
+        wire::ClusterEntry {
             id: cluster.id.to_bytes(),
             version: cluster.version,
             created_ms: cluster.created.unix_millis(),
-            spec: Some(v1::ClusterSpec::from(&cluster.spec)),
+            spec: Some(wire::ClusterSpec::from(&cluster.spec)),
             root: cluster.authority.certificate.clone(),
             feature_level: cluster.feature_level,
             incarnation: cluster.incarnation,
@@ -282,11 +286,11 @@ impl Control {
     }
 
     /// Returns a node with its manager status.
-    pub(super) fn show_node(&self, state: &State, node: &Node) -> v1::NodeEntry {
+    pub(super) fn show_node(&self, state: &State, node: &Node) -> wire::NodeEntry {
         let running = state
             .tasks_on(node.id)
             .filter(|task| task.status.state == TaskState::Running);
-        let mut shown = v1::Node::from(node);
+        let mut shown = wire::Node::from(node);
         // Only the leader knows this, and it is not stored.
         if node.status.state == NodeState::Up
             && let Some(why) = self
@@ -310,7 +314,7 @@ impl Control {
             }
             status.message.push_str(&turn);
         }
-        v1::NodeEntry {
+        wire::NodeEntry {
             node: Some(shown),
             leader: node.id == self.me,
             reachable: self.reachable(node),
@@ -321,10 +325,10 @@ impl Control {
     }
 
     /// Returns an image with the nodes that have it.
-    pub(super) fn show_image(&self, image: &Arc<Image>) -> v1::ImageEntry {
+    pub(super) fn show_image(&self, image: &Arc<Image>) -> wire::ImageEntry {
         let holders = self.live.holders(image.digest);
-        v1::ImageEntry {
-            image: Some(v1::Image::from(&**image)),
+        wire::ImageEntry {
+            image: Some(wire::Image::from(&**image)),
             nodes: holders.into_iter().map(WireId::to_bytes).collect(),
         }
     }

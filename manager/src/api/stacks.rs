@@ -5,9 +5,9 @@ use std::time::Duration;
 use skep_proto::ids::RequestId;
 use skep_proto::level::ClusterFeature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
-use skep_proto::wire::v2::stacks_server::Stacks;
-use skep_proto::wire::{WireId, v2};
-use skep_proto::{message, validate};
+use skep_proto::validate;
+use skep_proto::wire::stacks_server::Stacks;
+use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::rpc::request_id;
@@ -31,17 +31,18 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 impl Stacks for Control {
     async fn begin_release(
         &self,
-        request: Request<v2::BeginReleaseRequest>,
-    ) -> Result<Response<v2::BeginReleaseResponse>, Status> {
+        request: Request<wire::BeginReleaseRequest>,
+    ) -> Result<Response<wire::BeginReleaseResponse>, Status> {
         let message = request.into_inner();
         let id = request_id(&message.request)?;
         limits::check(REASON, "--reason", message.why.len())?;
         limits::check(REFERENCE, "--commit", message.commit.len())?;
 
         let state = self.read_stack(&message.stack).await?;
-        let response = Response::new(message!(v2::BeginReleaseResponse {
-            release: id.to_bytes()
-        }));
+        let response = Response::new(wire::BeginReleaseResponse {
+            release: id.to_bytes(),
+            ..Default::default()
+        });
         if state.answered(id).is_some() {
             return Ok(response);
         }
@@ -87,8 +88,8 @@ impl Stacks for Control {
 
     async fn advance_release(
         &self,
-        request: Request<v2::AdvanceReleaseRequest>,
-    ) -> Result<Response<v2::Release>, Status> {
+        request: Request<wire::AdvanceReleaseRequest>,
+    ) -> Result<Response<wire::Release>, Status> {
         let message = request.into_inner();
         limits::check(TEXT, "error", message.error.len())?;
         retry_on_conflict(|| self.take_release_step(&message)).await?;
@@ -107,18 +108,19 @@ impl Stacks for Control {
 
     async fn list_releases(
         &self,
-        request: Request<v2::ListReleasesRequest>,
-    ) -> Result<Response<v2::ListReleasesResponse>, Status> {
+        request: Request<wire::ListReleasesRequest>,
+    ) -> Result<Response<wire::ListReleasesResponse>, Status> {
         let stack = &request.get_ref().stack;
         let state = self.read_stack(stack).await?;
         let releases = history::of(&state, stack).into_iter();
-        Ok(Response::new(message!(v2::ListReleasesResponse {
+        Ok(Response::new(wire::ListReleasesResponse {
             releases: releases.map(|release| show(&state, release)).collect(),
             is_busy: state
                 .releases(stack)
                 .iter()
                 .any(|release| release.is_open()),
-        })))
+            ..Default::default()
+        }))
     }
 }
 
@@ -133,11 +135,11 @@ impl Control {
         Ok(state)
     }
 
-    async fn take_release_step(&self, message: &v2::AdvanceReleaseRequest) -> Result<(), Status> {
-        let step = match v2::ReleaseStep::try_from(message.step) {
-            Ok(v2::ReleaseStep::Unspecified) => ClientStep::Renew,
-            Ok(v2::ReleaseStep::Submit) => ClientStep::Submit,
-            Ok(v2::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
+    async fn take_release_step(&self, message: &wire::AdvanceReleaseRequest) -> Result<(), Status> {
+        let step = match wire::ReleaseStep::try_from(message.step) {
+            Ok(wire::ReleaseStep::Unspecified) => ClientStep::Renew,
+            Ok(wire::ReleaseStep::Submit) => ClientStep::Submit,
+            Ok(wire::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
             _ => {
                 return Err(Status::invalid_argument(
                     "step: this manager does not know the value",
@@ -156,7 +158,10 @@ impl Control {
     }
 }
 
-fn find<'a>(state: &'a State, message: &v2::AdvanceReleaseRequest) -> Result<&'a Release, Status> {
+fn find<'a>(
+    state: &'a State,
+    message: &wire::AdvanceReleaseRequest,
+) -> Result<&'a Release, Status> {
     let stack = &message.stack;
     match state.release_with(stack, request_id(&message.release)?) {
         Some(release) => Ok(release),
@@ -191,13 +196,13 @@ fn set_rollback(state: &State, spec: &mut ReleaseSpec, number: u64) -> Result<()
     Ok(())
 }
 
-fn show(state: &State, release: &Release) -> v2::Release {
+fn show(state: &State, release: &Release) -> wire::Release {
     let spec = &release.spec;
     let revisions = release
         .services
         .iter()
         .map(|(name, version)| (name.clone(), version.revision));
-    message!(v2::Release {
+    wire::Release {
         number: release.number,
         phase: write_phase(release.phase).into(),
         by: spec.by.clone(),
@@ -211,7 +216,8 @@ fn show(state: &State, release: &Release) -> v2::Release {
         restored: release.restored.keys().cloned().collect(),
         removed: release.removed.clone(),
         kept: release.kept.clone(),
-    })
+        ..Default::default()
+    }
 }
 
 fn waits_for(state: &State, release: &Release) -> String {

@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_proto::ids::ServiceId;
-use skep_proto::message;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, PidMode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v2::node_tasks_client::NodeTasksClient;
-use skep_proto::wire::v2::task_access_server::TaskAccess;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::node_tasks_client::NodeTasksClient;
+use skep_proto::wire::task_access_server::TaskAccess;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
@@ -76,7 +75,7 @@ impl Control {
     async fn locate(
         &self,
         caller: &Caller,
-        path: &mut v1::ContainerPath,
+        path: &mut wire::ContainerPath,
     ) -> Result<NodeTasksClient<Channel>, Status> {
         let task = caller.task(
             &self.relay_state().await?,
@@ -128,24 +127,25 @@ impl Control {
 impl TaskAccess for Control {
     async fn find_task(
         &self,
-        request: Request<v2::FindTaskRequest>,
-    ) -> RpcResult<v2::FindTaskResponse> {
+        request: Request<wire::FindTaskRequest>,
+    ) -> RpcResult<wire::FindTaskResponse> {
         let state = self.relay_state().await?;
         let task =
             Caller::of(&request).task(&state, &request.get_ref().reference, tasks::with_files)?;
-        Ok(Response::new(message!(v2::FindTaskResponse {
-            id: task.id.to_string()
-        })))
+        Ok(Response::new(wire::FindTaskResponse {
+            id: task.id.to_string(),
+            ..Default::default()
+        }))
     }
 
     async fn attach_run(
         &self,
-        request: Request<Streaming<v1::ExecInput>>,
-    ) -> RpcResult<BoxStream<v1::ExecOutput>> {
+        request: Request<Streaming<wire::ExecInput>>,
+    ) -> RpcResult<BoxStream<wire::ExecOutput>> {
         let caller = Caller::of(&request);
         let mut input = request.into_inner();
         let mut first = first_message(&mut input).await?;
-        let Some(v1::exec_input::What::Start(start)) = &mut first.what else {
+        let Some(wire::exec_input::What::Start(start)) = &mut first.what else {
             return Err(Status::invalid_argument(
                 "the first message must be a start message",
             ));
@@ -156,7 +156,7 @@ impl TaskAccess for Control {
 
         let task = self.created_task(job.id).await?;
         if task.status.state.ended() {
-            let what = Some(v1::exec_output::What::Failure(v1::ExecFailure {
+            let what = Some(wire::exec_output::What::Failure(wire::ExecFailure {
                 code: task
                     .status
                     .exit_code
@@ -165,7 +165,7 @@ impl TaskAccess for Control {
                 reason: format!("cannot start the run: {}", task.status.error),
             }));
             return Ok(Response::new(
-                stream::iter([Ok(v1::ExecOutput { what })]).boxed(),
+                stream::iter([Ok(wire::ExecOutput { what })]).boxed(),
             ));
         }
         start.reference = task.id.to_string();
@@ -178,8 +178,8 @@ impl TaskAccess for Control {
 
     async fn debug_task(
         &self,
-        request: Request<Streaming<v2::DebugInput>>,
-    ) -> RpcResult<BoxStream<v1::ExecOutput>> {
+        request: Request<Streaming<wire::DebugInput>>,
+    ) -> RpcResult<BoxStream<wire::ExecOutput>> {
         let caller = Caller::of(&request);
         let mut input = request.into_inner();
         let mut first = first_message(&mut input).await?;
@@ -207,7 +207,7 @@ impl TaskAccess for Control {
         let mut spec = ServiceSpec::new("debug", TaskSpec::new(ContainerSpec::new(name)));
         limits::images(&spec, None)?;
         access.check_image(&spec.task.container.image)?;
-        let options = image_options(first.auth.clone(), v1::RegistryAuthFrom::Spec, false)?;
+        let options = image_options(first.auth.clone(), wire::RegistryAuthFrom::Spec, false)?;
         self.resolve_image(&state, &mut spec, &options).await?;
         first.image = Some((&spec.task.container.image).into());
 
@@ -220,8 +220,8 @@ impl TaskAccess for Control {
 
     async fn forward_port(
         &self,
-        request: Request<Streaming<v2::ForwardChunk>>,
-    ) -> RpcResult<BoxStream<v2::ForwardChunk>> {
+        request: Request<Streaming<wire::ForwardChunk>>,
+    ) -> RpcResult<BoxStream<wire::ForwardChunk>> {
         let caller = Caller::of(&request);
         let mut input = request.into_inner();
         let mut first = first_message(&mut input).await?;
@@ -256,8 +256,8 @@ impl TaskAccess for Control {
 
     async fn stat_task_path(
         &self,
-        mut request: Request<v1::ContainerPath>,
-    ) -> RpcResult<v1::PathInfo> {
+        mut request: Request<wire::ContainerPath>,
+    ) -> RpcResult<wire::PathInfo> {
         let mut node = self
             .locate(&Caller::of(&request), request.get_mut())
             .await?;
@@ -268,8 +268,8 @@ impl TaskAccess for Control {
 
     async fn copy_from_task(
         &self,
-        request: Request<v1::ReadPathRequest>,
-    ) -> RpcResult<BoxStream<v1::ArchiveChunk>> {
+        request: Request<wire::ReadPathRequest>,
+    ) -> RpcResult<BoxStream<wire::ArchiveChunk>> {
         let caller = Caller::of(&request);
         let mut message = request.into_inner();
         let mut node = self
@@ -280,8 +280,8 @@ impl TaskAccess for Control {
 
     async fn copy_to_task(
         &self,
-        request: Request<Streaming<v1::WritePathRequest>>,
-    ) -> RpcResult<v1::ExecNothing> {
+        request: Request<Streaming<wire::WritePathRequest>>,
+    ) -> RpcResult<wire::ExecNothing> {
         let caller = Caller::of(&request);
         let mut input = request.into_inner();
         let mut first = first_message(&mut input).await?;
@@ -292,13 +292,13 @@ impl TaskAccess for Control {
             .await?
             .write_path(requests(first, input))
             .await?;
-        Ok(Response::new(v1::ExecNothing {}))
+        Ok(Response::new(wire::ExecNothing {}))
     }
 
     async fn get_task_stats(
         &self,
-        request: Request<v2::GetTaskStatsRequest>,
-    ) -> RpcResult<v2::GetTaskStatsResponse> {
+        request: Request<wire::GetTaskStatsRequest>,
+    ) -> RpcResult<wire::GetTaskStatsResponse> {
         let caller = Caller::of(&request);
         self.nodes
             .relay()?
@@ -309,16 +309,17 @@ impl TaskAccess for Control {
 
     async fn list_log_gaps(
         &self,
-        request: Request<v1::LogsRequest>,
-    ) -> RpcResult<v2::ListLogGapsResponse> {
+        request: Request<wire::LogsRequest>,
+    ) -> RpcResult<wire::ListLogGapsResponse> {
         let caller = Caller::of(&request);
         let warnings = self
             .nodes
             .relay()?
             .log_gaps(&caller, request.into_inner())
             .await?;
-        Ok(Response::new(message!(v2::ListLogGapsResponse {
-            warnings
-        })))
+        Ok(Response::new(wire::ListLogGapsResponse {
+            warnings,
+            ..Default::default()
+        }))
     }
 }

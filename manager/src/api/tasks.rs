@@ -7,7 +7,7 @@ use prost::Message;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::limits::{REQUEST, TASK_LIST, TASK_PAGE, task_size};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tonic::Status;
 
 use super::show;
@@ -22,9 +22,9 @@ pub(super) const PAGE_BYTES: usize = REQUEST.max / 2;
 /// The tasks that `request` selects: one page, or all of them for a client that asks for no pages.
 pub(super) fn list(
     state: &State,
-    request: &v1::ListTasksRequest,
+    request: &wire::ListTasksRequest,
     conditions: Conditions<'_>,
-) -> Result<v1::ListTasksAnswer, Status> {
+) -> Result<wire::ListTasksAnswer, Status> {
     let guard = Guard::new(state, conditions);
     let tasks = selected(state, request)?;
     match usize::try_from(request.page_size).unwrap_or(usize::MAX) {
@@ -36,7 +36,7 @@ pub(super) fn list(
 /// Ascending by ID, starting after the page token.
 fn selected<'a>(
     state: &'a State,
-    request: &v1::ListTasksRequest,
+    request: &wire::ListTasksRequest,
 ) -> Result<Vec<&'a Arc<Task>>, Status> {
     limits::filters("services", &request.services)?;
     limits::filters("nodes", &request.nodes)?;
@@ -73,8 +73,8 @@ fn page(
     mut guard: Guard<'_>,
     tasks: &[&Arc<Task>],
     size: usize,
-) -> v1::ListTasksAnswer {
-    let mut page = v1::ListTasksAnswer::default();
+) -> wire::ListTasksAnswer {
+    let mut page = wire::ListTasksAnswer::default();
     let (mut bytes, mut listed) = (0, BTreeSet::new());
     let mut last = None;
     for task in tasks {
@@ -85,10 +85,10 @@ fn page(
         if listed.insert((task.service, task.template))
             && let Some(spec) = state.template(task.service, task.template)
         {
-            let spec = v1::ListedTaskSpec {
+            let spec = wire::ListedTaskSpec {
                 service: task.service.to_bytes(),
                 template: task.template,
-                spec: Some(v1::TaskSpec::from(&**spec)),
+                spec: Some(wire::TaskSpec::from(&**spec)),
             };
             bytes += spec.encoded_len();
             page.specs.push(spec);
@@ -106,7 +106,7 @@ fn whole(
     state: &State,
     mut guard: Guard<'_>,
     tasks: &[&Arc<Task>],
-) -> Result<v1::ListTasksAnswer, Status> {
+) -> Result<wire::ListTasksAnswer, Status> {
     let mut sizes: BTreeMap<(ServiceId, u64), usize> = BTreeMap::new();
     let each = tasks.iter().map(|task| {
         let spec = || state.template(task.service, task.template);
@@ -116,7 +116,7 @@ fn whole(
     TASK_LIST.check("tasks", each.sum()).map_err(|error| {
         Status::resource_exhausted(format!("{error}; upgrade the client, or set page_size"))
     })?;
-    Ok(v1::ListTasksAnswer {
+    Ok(wire::ListTasksAnswer {
         tasks: tasks
             .iter()
             .map(|it| show::task(state, &mut guard, it))

@@ -6,10 +6,9 @@ use std::time::Duration;
 use skep_proto::channel::root_digest;
 use skep_proto::ids::TokenId;
 use skep_proto::level::{ClusterFeature, Feature};
-use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
-use skep_proto::wire::{self, WireError, WireId, successor, v1};
+use skep_proto::wire::{self, WireError, WireId};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
@@ -29,11 +28,11 @@ fn known<T>(read: Result<T, WireError>) -> Result<T, Status> {
 }
 
 #[tonic::async_trait]
-impl successor::tokens_server::Tokens for Control {
+impl wire::tokens_server::Tokens for Control {
     async fn create_token(
         &self,
-        request: Request<successor::CreateTokenRequest>,
-    ) -> Result<Response<v1::CreateTokenAnswer>, Status> {
+        request: Request<wire::CreateTokenRequest>,
+    ) -> Result<Response<wire::CreateTokenAnswer>, Status> {
         let message = request.into_inner();
         let request = known(wire::request_id(&message.request))?;
         let id: TokenId = known(wire::id(&message.id, "id"))?;
@@ -89,7 +88,7 @@ impl successor::tokens_server::Tokens for Control {
             Status::unavailable("the token is not known on this manager yet; try again")
         })?;
         let managers = state.nodes().filter_map(|it| it.manager.as_ref());
-        Ok(Response::new(v1::CreateTokenAnswer {
+        Ok(Response::new(wire::CreateTokenAnswer {
             root_digest: root_digest(&cluster.authority.certificate).to_vec(),
             expires_ms: made.token.expires.map(WallTime::unix_millis),
             managers: managers.map(|it| it.address.to_string()).collect(),
@@ -98,51 +97,51 @@ impl successor::tokens_server::Tokens for Control {
 
     async fn list_tokens(
         &self,
-        _: Request<v1::ListTokensRequest>,
-    ) -> Result<Response<successor::ListTokensAnswer>, Status> {
+        _: Request<wire::ListTokensRequest>,
+    ) -> Result<Response<wire::ListTokensAnswer>, Status> {
         let state = self.read().await?;
-        let tokens = state.tokens().map(|it| v1::Token::from(&it.token));
+        let tokens = state.tokens().map(|it| wire::Token::from(&it.token));
         let ids = state.tokens().map(|stored| stored.token.id);
         let readers = ids.filter(|id| state.reads_failure_logs(*id));
-        let grants = state.grants().map(|(id, grant)| {
-            message!(successor::StackToken {
-                id: id.to_bytes(),
-                stacks: grant.stacks.clone(),
-                allowed: grant.allowed.clone()
-            })
+        let grants = state.grants().map(|(id, grant)| wire::StackToken {
+            id: id.to_bytes(),
+            stacks: grant.stacks.clone(),
+            allowed: grant.allowed.clone(),
+            ..Default::default()
         });
-        Ok(Response::new(message!(successor::ListTokensAnswer {
+        Ok(Response::new(wire::ListTokensAnswer {
             tokens: tokens.collect(),
             stack_tokens: grants.collect(),
             failure_log_tokens: readers.map(|id| id.to_bytes()).collect(),
-        })))
+            ..Default::default()
+        }))
     }
 
     async fn get_token(
         &self,
-        request: Request<v1::GetTokenRequest>,
-    ) -> Result<Response<v1::Token>, Status> {
+        request: Request<wire::GetTokenRequest>,
+    ) -> Result<Response<wire::Token>, Status> {
         let state = self.read().await?;
         let found = resolve::token(&state, &request.into_inner().reference)?;
-        Ok(Response::new(v1::Token::from(&found.token)))
+        Ok(Response::new(wire::Token::from(&found.token)))
     }
 
     async fn remove_token(
         &self,
-        request: Request<v1::RemoveTokenRequest>,
-    ) -> Result<Response<v1::RemoveTokenAnswer>, Status> {
+        request: Request<wire::RemoveTokenRequest>,
+    ) -> Result<Response<wire::RemoveTokenAnswer>, Status> {
         let message = request.into_inner();
         let request = known(wire::request_id(&message.request))?;
         let state = self.read().await?;
         if state.answered(request).is_some() {
-            return Ok(Response::new(v1::RemoveTokenAnswer::default()));
+            return Ok(Response::new(wire::RemoveTokenAnswer::default()));
         }
         let found = resolve::token(&state, &message.reference)?;
         let (token, version) = (found.token.id, found.token.version);
         let changes = vec![Change::DeleteToken { token, version }];
         self.commit(request, Answer::Done, changes).await?;
         let id = token.to_bytes();
-        Ok(Response::new(v1::RemoveTokenAnswer { id }))
+        Ok(Response::new(wire::RemoveTokenAnswer { id }))
     }
 }
 

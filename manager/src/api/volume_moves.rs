@@ -7,7 +7,7 @@ use skep_proto::level::Feature;
 use skep_proto::node::Node;
 use skep_proto::validate;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
@@ -19,19 +19,19 @@ use crate::volumes::moves::{self, MoveRequest};
 type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl v1::volume_moves_server::VolumeMoves for Control {
+impl wire::volume_moves_server::VolumeMoves for Control {
     async fn move_volume(
         &self,
-        request: Request<v1::MoveVolumeRequest>,
-    ) -> RpcResult<v1::MoveVolumeAnswer> {
+        request: Request<wire::MoveVolumeRequest>,
+    ) -> RpcResult<wire::MoveVolumeAnswer> {
         let id = retry_on_conflict(|| self.start_move(request.get_ref())).await?;
-        Ok(Response::new(v1::MoveVolumeAnswer { id }))
+        Ok(Response::new(wire::MoveVolumeAnswer { id }))
     }
 
     async fn get_volume_move(
         &self,
-        request: Request<v1::GetVolumeMoveRequest>,
-    ) -> RpcResult<v1::VolumeMoveStatus> {
+        request: Request<wire::GetVolumeMoveRequest>,
+    ) -> RpcResult<wire::VolumeMoveStatus> {
         let state = self.read().await?;
         let record = moves::find(&state, request.get_ref().id).ok_or_else(|| {
             Status::not_found(
@@ -45,7 +45,7 @@ impl v1::volume_moves_server::VolumeMoves for Control {
             }
             _ => Ok(0),
         };
-        Ok(Response::new(v1::VolumeMoveStatus {
+        Ok(Response::new(wire::VolumeMoveStatus {
             record: Some(record.into()),
             from: moves::host(&state, record.from),
             to: moves::host(&state, record.to),
@@ -59,8 +59,8 @@ impl v1::volume_moves_server::VolumeMoves for Control {
 
     async fn cancel_volume_move(
         &self,
-        request: Request<v1::CancelVolumeMoveRequest>,
-    ) -> RpcResult<v1::GetVolumeMoveRequest> {
+        request: Request<wire::CancelVolumeMoveRequest>,
+    ) -> RpcResult<wire::GetVolumeMoveRequest> {
         let name = &request.get_ref().name;
         check_name(name)?;
         let cancel = || async {
@@ -77,7 +77,7 @@ impl v1::volume_moves_server::VolumeMoves for Control {
             self.commit_move(change).await.map(|()| record.id)
         };
         let id = retry_on_conflict(cancel).await?;
-        Ok(Response::new(v1::GetVolumeMoveRequest { id }))
+        Ok(Response::new(wire::GetVolumeMoveRequest { id }))
     }
 }
 
@@ -118,7 +118,7 @@ fn only_holder<'a>(state: &'a State, name: &String) -> Result<&'a Node, Status> 
 
 impl Control {
     /// Returns the id of the move that does what `message` requests, or `None` if none is needed.
-    async fn start_move(&self, message: &v1::MoveVolumeRequest) -> Result<Option<u64>, Status> {
+    async fn start_move(&self, message: &wire::MoveVolumeRequest) -> Result<Option<u64>, Status> {
         let state = self.read().await?;
         self.require_feature(&state, Feature::VolumeMoves)?;
         let node = |reference: &str| {

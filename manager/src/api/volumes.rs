@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::ClusterFeature;
-use skep_proto::wire::v2::cluster_volumes_server::ClusterVolumes;
-use skep_proto::wire::v2::node_volumes_client::NodeVolumesClient;
-use skep_proto::wire::v2::volume_users_server::VolumeUsers;
-use skep_proto::wire::{self, v2};
-use skep_proto::{channel, message, validate};
+use skep_proto::wire;
+use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
+use skep_proto::wire::node_volumes_client::NodeVolumesClient;
+use skep_proto::wire::volume_users_server::VolumeUsers;
+use skep_proto::{channel, validate};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -28,8 +28,8 @@ type RpcResult<T> = Result<Response<T>, Status>;
 impl ClusterVolumes for Control {
     async fn list_copies(
         &self,
-        request: Request<v2::ListCopiesRequest>,
-    ) -> RpcResult<v2::ListCopiesResponse> {
+        request: Request<wire::ListCopiesRequest>,
+    ) -> RpcResult<wire::ListCopiesResponse> {
         let state = self.read_volumes().await?;
         let node = optional_node(&state, &request.get_ref().node)?;
         Ok(Response::new(list::copies(
@@ -41,8 +41,8 @@ impl ClusterVolumes for Control {
 
     async fn use_copy(
         &self,
-        request: Request<v2::UseCopyRequest>,
-    ) -> RpcResult<v2::UseCopyResponse> {
+        request: Request<wire::UseCopyRequest>,
+    ) -> RpcResult<wire::UseCopyResponse> {
         retry_on_conflict(|| self.choose_copy(request.get_ref()))
             .await
             .map(Response::new)
@@ -50,8 +50,8 @@ impl ClusterVolumes for Control {
 
     async fn remove_copy(
         &self,
-        request: Request<v2::RemoveCopyRequest>,
-    ) -> RpcResult<v2::RemoveCopyResponse> {
+        request: Request<wire::RemoveCopyRequest>,
+    ) -> RpcResult<wire::RemoveCopyResponse> {
         let (state, message) = (self.read_volumes().await?, request.into_inner());
         let (name, node) = (message.name, resolve::node(&state, &message.node)?);
         check_name(&name)?;
@@ -70,17 +70,20 @@ impl ClusterVolumes for Control {
             )));
         }
         drop(users);
-        let message = message!(v2::NodeCopyRequest { name });
+        let message = wire::NodeCopyRequest {
+            name,
+            ..Default::default()
+        };
         in_time(async { self.node_volumes(node.id).await?.delete_copy(message).await }).await?;
-        Ok(Response::new(v2::RemoveCopyResponse::default()))
+        Ok(Response::new(wire::RemoveCopyResponse::default()))
     }
 
     async fn set_volume_loss(
         &self,
-        request: Request<v2::SetVolumeLossRequest>,
-    ) -> RpcResult<v2::SetVolumeLossResponse> {
+        request: Request<wire::SetVolumeLossRequest>,
+    ) -> RpcResult<wire::SetVolumeLossResponse> {
         let (state, message) = (self.read_volumes().await?, request.into_inner());
-        let on_loss = v2::VolumeLoss::try_from(message.on_loss);
+        let on_loss = wire::VolumeLoss::try_from(message.on_loss);
         let on_loss = on_loss.map_err(|_| {
             Status::invalid_argument("on_loss: this release does not know the value")
         })?;
@@ -91,7 +94,7 @@ impl ClusterVolumes for Control {
         let operation = VolumeOperation::SetOnLoss(on_loss.into());
         self.commit_with(id, response, Vec::new(), vec![operation.into()])
             .await?;
-        Ok(Response::new(v2::SetVolumeLossResponse::default()))
+        Ok(Response::new(wire::SetVolumeLossResponse::default()))
     }
 }
 
@@ -99,13 +102,14 @@ impl ClusterVolumes for Control {
 impl VolumeUsers for Control {
     async fn list_own_copies(
         &self,
-        request: Request<v2::ListOwnCopiesRequest>,
-    ) -> RpcResult<v2::ListOwnCopiesResponse> {
+        request: Request<wire::ListOwnCopiesRequest>,
+    ) -> RpcResult<wire::ListOwnCopiesResponse> {
         let node = channel::caller(&request)?.node;
         let copies = list::own_copies(&self.read().await?, node);
-        Ok(Response::new(message!(v2::ListOwnCopiesResponse {
-            copies
-        })))
+        Ok(Response::new(wire::ListOwnCopiesResponse {
+            copies,
+            ..Default::default()
+        }))
     }
 }
 
@@ -145,8 +149,8 @@ impl Control {
 
     async fn choose_copy(
         &self,
-        message: &v2::UseCopyRequest,
-    ) -> Result<v2::UseCopyResponse, Status> {
+        message: &wire::UseCopyRequest,
+    ) -> Result<wire::UseCopyResponse, Status> {
         let (state, id, name) = (
             self.read_volumes().await?,
             request_id(&message.request)?,
@@ -182,7 +186,10 @@ impl Control {
                 .volume(name)
                 .and_then(|volume| volume.copies.get(&node));
             if copy.is_some_and(|copy| copy.closed) {
-                let message = message!(v2::NodeCopyRequest { name: name.clone() });
+                let message = wire::NodeCopyRequest {
+                    name: name.clone(),
+                    ..Default::default()
+                };
                 in_time(async { self.node_volumes(node).await?.reopen_copy(message).await })
                     .await?;
                 reopened.push(name.clone());
@@ -200,7 +207,10 @@ impl Control {
                 .volume(name)
                 .and_then(|volume| volume.copies.get(&node));
             if copy.is_some_and(|copy| copy.outdated && !copy.closed) && !state.is_down(node) {
-                let message = message!(v2::NodeCopyRequest { name: name.clone() });
+                let message = wire::NodeCopyRequest {
+                    name: name.clone(),
+                    ..Default::default()
+                };
                 let call = async { self.node_volumes(node).await?.reopen_copy(message).await };
                 if let Err(status) = in_time(call).await {
                     tracing::warn!(
@@ -218,13 +228,14 @@ impl Control {
     }
 }
 
-fn chosen(state: &State, name: &str, node: NodeId) -> v2::UseCopyResponse {
+fn chosen(state: &State, name: &str, node: NodeId) -> wire::UseCopyResponse {
     let users = state
         .volume(name)
         .into_iter()
         .flat_map(|it| it.users_on(node));
-    message!(v2::UseCopyResponse {
+    wire::UseCopyResponse {
         node: state.host(node),
         users: users.map(|(user, _)| user.to_string()).collect(),
-    })
+        ..Default::default()
+    }
 }

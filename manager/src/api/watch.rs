@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::Stream;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::Request;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -22,14 +22,14 @@ const MIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A stream of progress snapshots.
 pub(super) type ProgressStream =
-    Pin<Box<dyn Stream<Item = Result<v1::ServiceProgress, Status>> + Send>>;
+    Pin<Box<dyn Stream<Item = Result<wire::ServiceProgress, Status>> + Send>>;
 
 impl Control {
     /// Streams snapshots of a service, each different from the previous one. The stream ends when the watcher
     /// disconnects, the service is removed, or this manager loses leadership.
     pub(super) async fn snapshots(
         &self,
-        req: v1::WatchServiceRequest,
+        req: wire::WatchServiceRequest,
     ) -> Result<ProgressStream, Status> {
         let request = wire::optional(req.rollout, "rollout");
         let request: Option<Request> = request.map_err(|error| errors::malformed(&error))?;
@@ -56,7 +56,7 @@ impl Control {
         &self,
         service: ServiceId,
         request: Option<Request>,
-        sender: &mpsc::Sender<Result<v1::ServiceProgress, Status>>,
+        sender: &mpsc::Sender<Result<wire::ServiceProgress, Status>>,
     ) -> Option<Status> {
         let mut changes = self.store.watch();
         let mut last = None;
@@ -67,7 +67,7 @@ impl Control {
             };
             let judged = request.map(|request| self.outcome(&state, it, request));
             let (judged, wake_at) = judged.unzip();
-            let snapshot = v1::ServiceProgress {
+            let snapshot = wire::ServiceProgress {
                 outcome: judged.map(Into::into),
                 ..show::progress(&state, &self.live, it, self.view().conditions())
             };

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use skep_proto::backup;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::option::BackupOptions;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2::node_backups_client::NodeBackupsClient;
-use skep_proto::wire::{self, WireId, v2};
-use skep_proto::{backup, message};
+use skep_proto::wire::node_backups_client::NodeBackupsClient;
+use skep_proto::wire::{self, WireId};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -67,14 +67,14 @@ pub(crate) struct BackupCalls {
 pub(crate) struct Session {
     node: NodeId,
     client: Client,
-    repository: Option<v2::BackupRepository>,
+    repository: Option<wire::BackupRepository>,
 }
 
 /// Returns the settings with the content of their secrets.
 pub(crate) fn repository(
     state: &State,
     settings: &Settings,
-) -> Result<v2::BackupRepository, Status> {
+) -> Result<wire::BackupRepository, Status> {
     let content = |name: &str| {
         let found = state.secret_named(name).map(|(_, content)| content.bytes());
         found.ok_or_else(|| {
@@ -98,14 +98,15 @@ pub(crate) fn repository(
     let environment = text(env_secret)?;
     backup::Environment::parse(&environment)
         .map_err(|error| invalid(env_secret, &error.to_string()))?;
-    Ok(message!(v2::BackupRepository {
+    Ok(wire::BackupRepository {
         location: settings.repository.clone(),
         password: password.to_owned(),
         environment,
         cacert: text(&settings.cacert_secret)?,
         memory_bytes: settings.memory_bytes,
         io_bytes_per_second: settings.io_bytes_per_second,
-    }))
+        ..Default::default()
+    })
 }
 
 pub(crate) fn settings(state: &State) -> Result<&Settings, Status> {
@@ -114,8 +115,8 @@ pub(crate) fn settings(state: &State) -> Result<&Settings, Status> {
         .ok_or_else(|| Status::failed_precondition(NO_REPOSITORY))
 }
 
-pub(crate) fn write_entry(snapshot: &Snapshot) -> v2::BackupEntry {
-    message!(v2::BackupEntry {
+pub(crate) fn write_entry(snapshot: &Snapshot) -> wire::BackupEntry {
+    wire::BackupEntry {
         id: snapshot.id.clone(),
         cluster: snapshot.cluster.clone(),
         service: snapshot.service.clone(),
@@ -127,10 +128,11 @@ pub(crate) fn write_entry(snapshot: &Snapshot) -> v2::BackupEntry {
         dump: snapshot.is_dump,
         revision: snapshot.revision,
         images: snapshot.images.clone(),
-    })
+        ..Default::default()
+    }
 }
 
-fn read_entry(entry: v2::BackupEntry) -> Snapshot {
+fn read_entry(entry: wire::BackupEntry) -> Snapshot {
     Snapshot {
         id: entry.id,
         cluster: entry.cluster,
@@ -172,10 +174,11 @@ fn outdated() -> Status {
 }
 
 impl Session {
-    fn request(&self) -> v2::RepositoryRequest {
-        message!(v2::RepositoryRequest {
-            repository: self.repository.clone()
-        })
+    fn request(&self) -> wire::RepositoryRequest {
+        wire::RepositoryRequest {
+            repository: self.repository.clone(),
+            ..Default::default()
+        }
     }
 
     /// Returns whether the repository had to be created.
@@ -207,15 +210,16 @@ impl Session {
 
     pub(crate) async fn forget(&mut self, ids: Vec<String>, prune: bool) -> Result<(), Status> {
         let repository = self.repository.clone();
-        let request = message!(v2::ForgetSnapshotsRequest {
+        let request = wire::ForgetSnapshotsRequest {
             repository,
             ids,
-            prune
-        });
+            prune,
+            ..Default::default()
+        };
         self.client.forget_snapshots(request).await.map(drop)
     }
 
-    async fn locks_against(&mut self, wanted: Lock) -> Result<Vec<v2::RepositoryLock>, Status> {
+    async fn locks_against(&mut self, wanted: Lock) -> Result<Vec<wire::RepositoryLock>, Status> {
         let request = self.request();
         let mut locks = self.client.list_locks(request).await?.into_inner().locks;
         locks.retain(|lock| lock.exclusive || wanted == Lock::Exclusive);
@@ -294,9 +298,10 @@ impl BackupCalls {
             BackupCall::PlanDrill(service) => self.plan_drill(state, service).await?,
             BackupCall::DiscardStaging(service, node) => {
                 drop(state);
-                let request = message!(v2::DiscardStagingRequest {
-                    service: service.clone()
-                });
+                let request = wire::DiscardStagingRequest {
+                    service: service.clone(),
+                    ..Default::default()
+                };
                 self.client(*node).await?.discard_staging(request).await?;
                 BackupOutput::Done
             }
@@ -307,9 +312,10 @@ impl BackupCalls {
             }
             BackupCall::InspectCheck(id, task) => {
                 let (node, _) = node_restore(&state, *id, Phase::Starting)?;
-                let request = message!(v2::InspectHealthCheckRequest {
-                    task: task.to_bytes()
-                });
+                let request = wire::InspectHealthCheckRequest {
+                    task: task.to_bytes(),
+                    ..Default::default()
+                };
                 let inspected =
                     in_time(async { self.client(node).await?.inspect_health_check(request).await });
                 BackupOutput::HasCheck(inspected.await?.get_ref().has_check)
@@ -332,15 +338,16 @@ impl BackupCalls {
         &self,
         node: NodeId,
         directory: &str,
-        repository: Option<v2::BackupRepository>,
-    ) -> Result<v2::InspectResticResponse, Status> {
+        repository: Option<wire::BackupRepository>,
+    ) -> Result<wire::InspectResticResponse, Status> {
         if let Some(reason) = unavailable(&self.store.stale(), node) {
             return Err(Status::failed_precondition(reason));
         }
-        let request = message!(v2::InspectResticRequest {
+        let request = wire::InspectResticRequest {
             directory: directory.to_owned(),
-            repository
-        });
+            repository,
+            ..Default::default()
+        };
         let inspected = in_time(async { self.client(node).await?.inspect_restic(request).await });
         Ok(inspected.await?.into_inner())
     }
@@ -512,13 +519,14 @@ impl BackupCalls {
         } else {
             Vec::new()
         };
-        let request = message!(v2::SaveSnapshotRequest {
+        let request = wire::SaveSnapshotRequest {
             repository: session.repository,
             backup: Some(entry),
             dump: dumps::command(&state, service, part)?,
             max_pause_ms: millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
             cluster_state,
-        });
+            ..Default::default()
+        };
         // Holding the state would keep alive everything that later entries replace.
         drop(state);
 
@@ -586,7 +594,7 @@ impl BackupCalls {
     ) -> Result<BackupOutput, Status> {
         let (node, restore) = node_restore(&state, id, Phase::Fetching)?;
         let mut session = self.transfer_session(&state, Some(node), is_retry).await?;
-        let request = message!(v2::FetchSnapshotRequest {
+        let request = wire::FetchSnapshotRequest {
             repository: session.repository,
             restore: Some(restore),
             snapshot: state
@@ -595,7 +603,8 @@ impl BackupCalls {
                 .ok_or_else(outdated)?
                 .backup
                 .clone(),
-        });
+            ..Default::default()
+        };
         drop(state);
 
         let fetched = session.client.fetch_snapshot(request).await?;
@@ -636,10 +645,11 @@ impl BackupCalls {
                     .map_err(|status| Status::aborted(status.message()))?;
             }
             let node = holder.filter(|node| is_up(node) || self.has_stopped(&state, *node, wanted));
-            let request = message!(v2::RemoveLocksRequest {
+            let request = wire::RemoveLocksRequest {
                 repository: session.repository.clone(),
                 node: node.map(WireId::to_bytes),
-            });
+                ..Default::default()
+            };
             client.remove_locks(request).await?;
         }
 
@@ -699,13 +709,13 @@ fn node_restore(
     state: &State,
     id: RequestId,
     phase: Phase,
-) -> Result<(NodeId, v2::NodeRestore), Status> {
+) -> Result<(NodeId, wire::NodeRestore), Status> {
     let restore = state
         .restores()
         .get(&id)
         .filter(|restore| restore.phase == phase);
     let restore = restore.ok_or_else(outdated)?;
-    let message = message!(v2::NodeRestore {
+    let message = wire::NodeRestore {
         id: id.to_bytes(),
         number: restore.number,
         sources: restore.sources.clone(),
@@ -713,6 +723,7 @@ fn node_restore(
         stored_as: restore.stored_as.clone(),
         dump: restore.dump.is_some(),
         loaded: restore.dump == Some(DumpStage::Loaded),
-    });
+        ..Default::default()
+    };
     Ok((restore.node, message))
 }

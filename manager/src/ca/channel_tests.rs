@@ -10,9 +10,9 @@ use skep_proto::channel::{
 use skep_proto::cluster::Authority;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::Role;
-use skep_proto::wire::v1::ca_client::CaClient;
-use skep_proto::wire::v1::ca_server::{Ca, CaServer};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::ca_client::CaClient;
+use skep_proto::wire::ca_server::{Ca, CaServer};
+use skep_proto::wire::{self, WireId};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
@@ -58,27 +58,27 @@ struct TestCaService;
 impl Ca for TestCaService {
     async fn root(
         &self,
-        _request: Request<v1::RootRequest>,
-    ) -> Result<Response<v1::RootAnswer>, Status> {
-        Ok(Response::new(v1::RootAnswer::default()))
+        _request: Request<wire::RootRequest>,
+    ) -> Result<Response<wire::RootAnswer>, Status> {
+        Ok(Response::new(wire::RootAnswer::default()))
     }
 
     async fn join(
         &self,
-        request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinAnswer>, Status> {
+        request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinAnswer>, Status> {
         required(&request, Role::Manager)?;
-        Ok(Response::new(v1::JoinAnswer::default()))
+        Ok(Response::new(wire::JoinAnswer::default()))
     }
 
     async fn renew(
         &self,
-        request: Request<v1::RenewRequest>,
-    ) -> Result<Response<v1::RenewAnswer>, Status> {
+        request: Request<wire::RenewRequest>,
+    ) -> Result<Response<wire::RenewAnswer>, Status> {
         let peer = caller(&request)?;
-        Ok(Response::new(v1::RenewAnswer {
+        Ok(Response::new(wire::RenewAnswer {
             chain: vec![peer.node.to_bytes()],
-            role: v1::Role::from(peer.role).into(),
+            role: wire::Role::from(peer.role).into(),
             root: peer.cluster.to_bytes(),
             ..Default::default()
         }))
@@ -113,10 +113,10 @@ async fn serve(identity: &Identity) -> Running {
 
 async fn who(channel: &Channel) -> Result<(Vec<u8>, Role), Status> {
     let response = CaClient::new(channel.clone())
-        .renew(v1::RenewRequest::default())
+        .renew(wire::RenewRequest::default())
         .await?
         .into_inner();
-    let role = v1::Role::try_from(response.role)
+    let role = wire::Role::try_from(response.role)
         .unwrap()
         .try_into()
         .unwrap();
@@ -124,7 +124,7 @@ async fn who(channel: &Channel) -> Result<(Vec<u8>, Role), Status> {
 }
 
 async fn join(channel: &Channel) -> Code {
-    let request = v1::JoinRequest::default();
+    let request = wire::JoinRequest::default();
     match CaClient::new(channel.clone()).join(request).await {
         Ok(_) => Code::Ok,
         Err(status) => status.code(),
@@ -248,7 +248,7 @@ async fn a_caller_without_a_certificate_reaches_only_anonymous_services() {
     let token = JoinToken::new(&authority.certificate, [0; 16]);
     let channel = connect_pinned(running.address, &token).await.unwrap();
     let mut client = CaClient::new(channel.clone());
-    client.root(v1::RootRequest {}).await.unwrap();
+    client.root(wire::RootRequest {}).await.unwrap();
     assert_eq!(
         who(&channel).await.unwrap_err().code(),
         Code::Unauthenticated

@@ -14,8 +14,8 @@ use skep_proto::node::{
     Availability, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
 };
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::successor::ca_server::Ca;
-use skep_proto::wire::{self, WireError, WireId, successor, v1};
+use skep_proto::wire::ca_server::Ca;
+use skep_proto::wire::{self, WireError, WireId};
 use tonic::{Request, Response, Status};
 
 use super::issue::issue;
@@ -117,7 +117,7 @@ impl CaService {
     /// Returns the node created by this request, now or in an earlier attempt.
     async fn joined(
         &self,
-        message: &successor::JoinRequest,
+        message: &wire::JoinRequest,
         from: Option<IpAddr>,
     ) -> Result<(Arc<Node>, State), Status> {
         let malformed = |error: WireError| Status::invalid_argument(error.to_string());
@@ -173,7 +173,7 @@ fn cluster(state: &State) -> Result<Arc<Cluster>, Status> {
     cluster.ok_or_else(|| Status::unavailable("the cluster is being created; try again"))
 }
 
-fn new_node(id: NodeId, role: Role, message: &successor::JoinRequest, at: SocketAddr) -> Node {
+fn new_node(id: NodeId, role: Role, message: &wire::JoinRequest, at: SocketAddr) -> Node {
     let raft = RaftId(rand::random());
     Node {
         id,
@@ -187,7 +187,7 @@ fn new_node(id: NodeId, role: Role, message: &successor::JoinRequest, at: Socket
                 .map(|(name, value)| (name.clone(), value.clone()))
                 .collect(),
             role,
-            availability: wire::enumeration::<v1::Availability, _>(message.availability, "")
+            availability: wire::enumeration::<wire::Availability, _>(message.availability, "")
                 .unwrap_or(Availability::Active),
         },
         description: NodeDescription {
@@ -209,14 +209,14 @@ fn new_node(id: NodeId, role: Role, message: &successor::JoinRequest, at: Socket
 
 /// Returns the autolock settings for a manager, which locks its keys from the start. Other nodes never receive the
 /// unlock key.
-fn lock_for(role: Role, cluster: &Cluster) -> Option<v1::Lock> {
-    (role == Role::Manager).then(|| v1::Lock::from(&Autolock::from(cluster)))
+fn lock_for(role: Role, cluster: &Cluster) -> Option<wire::Lock> {
+    (role == Role::Manager).then(|| wire::Lock::from(&Autolock::from(cluster)))
 }
 
-fn managers(state: &State) -> Vec<v1::Address> {
+fn managers(state: &State) -> Vec<wire::Address> {
     let managers = state.managers().filter_map(|node| node.manager.as_ref());
     managers
-        .map(|manager| v1::Address::from(manager.address))
+        .map(|manager| wire::Address::from(manager.address))
         .collect()
 }
 
@@ -230,16 +230,19 @@ fn chain(state: &State, csr: &[u8], node: &Node, role: Role) -> Result<Vec<Vec<u
 
 #[tonic::async_trait]
 impl Ca for CaService {
-    async fn root(&self, _: Request<v1::RootRequest>) -> Result<Response<v1::RootAnswer>, Status> {
+    async fn root(
+        &self,
+        _: Request<wire::RootRequest>,
+    ) -> Result<Response<wire::RootAnswer>, Status> {
         let (_, cluster) = self.read().await?;
         let certificate = cluster.authority.certificate.clone();
-        Ok(Response::new(v1::RootAnswer { certificate }))
+        Ok(Response::new(wire::RootAnswer { certificate }))
     }
 
     async fn join(
         &self,
-        request: Request<successor::JoinRequest>,
-    ) -> Result<Response<v1::JoinAnswer>, Status> {
+        request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinAnswer>, Status> {
         let (_, from) = self.origin(&request);
         let message = request.into_inner();
         let (node, state) = if message.former.is_empty() {
@@ -254,23 +257,23 @@ impl Ca for CaService {
         };
         let cluster = cluster(&state)?;
         let role = node.spec.role;
-        Ok(Response::new(v1::JoinAnswer {
+        Ok(Response::new(wire::JoinAnswer {
             chain: chain(&state, &message.csr, &node, role)?,
             node: node.id.to_bytes(),
             cluster: cluster.id.to_bytes(),
-            role: v1::Role::from(role).into(),
+            role: wire::Role::from(role).into(),
             root: cluster.authority.certificate.clone(),
             managers: managers(&state),
             raft: node.manager.as_ref().map(|manager| manager.raft.0),
             lock: lock_for(role, &cluster),
-            availability: v1::Availability::from(node.spec.availability).into(),
+            availability: wire::Availability::from(node.spec.availability).into(),
         }))
     }
 
     async fn renew(
         &self,
-        request: Request<v1::RenewRequest>,
-    ) -> Result<Response<v1::RenewAnswer>, Status> {
+        request: Request<wire::RenewRequest>,
+    ) -> Result<Response<wire::RenewAnswer>, Status> {
         let (caller, _) = self.origin(&request);
         let caller = caller
             .ok_or_else(|| Status::unauthenticated("only a node can renew its certificate"))?;
@@ -284,9 +287,9 @@ impl Ca for CaService {
             Some(_) => Role::Manager,
             None => node.spec.role,
         };
-        Ok(Response::new(v1::RenewAnswer {
+        Ok(Response::new(wire::RenewAnswer {
             chain: chain(&state, &message.csr, &node, role)?,
-            role: v1::Role::from(role).into(),
+            role: wire::Role::from(role).into(),
             root: cluster.authority.certificate.clone(),
             raft: node.place().raft.map(|raft| raft.0),
             managers: managers(&state),

@@ -1,7 +1,7 @@
 //! The released server trait for tokens, which calls its successor.
 
-use skep_proto::wire::successor::tokens_server::Tokens as Successor;
-use skep_proto::wire::v1;
+use skep_proto::wire;
+use skep_proto::wire::tokens_server::Tokens as Successor;
 use tonic::{Request, Response, Status};
 
 use super::dispatch_service::converted;
@@ -10,11 +10,11 @@ use crate::api::Control;
 type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl v1::tokens_server::Tokens for Control {
+impl wire::tokens_server::Tokens for Control {
     async fn create_token(
         &self,
-        request: Request<v1::CreateTokenRequest>,
-    ) -> RpcResult<v1::CreateTokenAnswer> {
+        request: Request<wire::CreateTokenRequest>,
+    ) -> RpcResult<wire::CreateTokenAnswer> {
         let (metadata, extensions, message) = request.into_parts();
         let request = Request::from_parts(metadata, extensions, converted(Ok(message))?);
         Successor::create_token(self, request).await
@@ -22,20 +22,20 @@ impl v1::tokens_server::Tokens for Control {
 
     async fn list_tokens(
         &self,
-        request: Request<v1::ListTokensRequest>,
-    ) -> RpcResult<v1::ListTokensAnswer> {
+        request: Request<wire::ListTokensRequest>,
+    ) -> RpcResult<wire::ListTokensAnswer> {
         let response = Successor::list_tokens(self, request).await;
         converted(response.map(Response::into_inner)).map(Response::new)
     }
 
-    async fn get_token(&self, request: Request<v1::GetTokenRequest>) -> RpcResult<v1::Token> {
+    async fn get_token(&self, request: Request<wire::GetTokenRequest>) -> RpcResult<wire::Token> {
         Successor::get_token(self, request).await
     }
 
     async fn remove_token(
         &self,
-        request: Request<v1::RemoveTokenRequest>,
-    ) -> RpcResult<v1::RemoveTokenAnswer> {
+        request: Request<wire::RemoveTokenRequest>,
+    ) -> RpcResult<wire::RemoveTokenAnswer> {
         Successor::remove_token(self, request).await
     }
 }

@@ -93,7 +93,6 @@ pub enum CallId {
 
 /// A request to a node about its volumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum VolumeRequest {
     /// Report all volumes with their uses, after a restore.
     InspectAll,

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::network::Network;
 use skep_proto::validate;
-use skep_proto::wire::v1::endpoint_request::Action;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::endpoint_request::Action;
+use skep_proto::wire::{self, WireError};
 use tonic::Status;
 
 use super::Dispatch;
@@ -23,8 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub(super) async fn serve(
     dispatch: &Dispatch,
     node: NodeId,
-    request: v1::EndpointRequest,
-) -> Result<v1::EndpointAnswer, Status> {
+    request: wire::EndpointRequest,
+) -> Result<wire::EndpointAnswer, Status> {
     let state = dispatch.store.read().await;
     let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
     let network = resolve::network(&state, &request.network)?;
@@ -47,7 +47,7 @@ pub(super) async fn serve(
             Vec::new()
         }
     };
-    Ok(v1::EndpointAnswer {
+    Ok(wire::EndpointAnswer {
         network: Some(network.as_ref().into()),
         endpoints,
     })
@@ -61,7 +61,7 @@ fn malformed(error: WireError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-fn read_request(node: NodeId, from: v1::AttachContainer) -> Result<AttachRequest, Status> {
+fn read_request(node: NodeId, from: wire::AttachContainer) -> Result<AttachRequest, Status> {
     let container: TaskId = wire::id(&from.container, "container").map_err(malformed)?;
     if !container.is_standalone() {
         return Err(Status::invalid_argument(
@@ -88,7 +88,7 @@ async fn attach(
     dispatch: &Dispatch,
     network: &Network,
     request: AttachRequest,
-) -> Result<v1::ContainerEndpoint, Status> {
+) -> Result<wire::ContainerEndpoint, Status> {
     let changes =
         |state: &State| containers::attach(state, network, request.clone()).map_err(refused);
     commit(dispatch, &changes).await?;

@@ -10,9 +10,8 @@ use skep_proto::assignment::Report;
 use skep_proto::channel::{self, Connection};
 use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
-use skep_proto::message;
 use skep_proto::node::NodeDescription;
-use skep_proto::wire::{self, WireError, WireId, successor, v1};
+use skep_proto::wire::{self, WireError, WireId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -47,10 +46,9 @@ const CHANNEL_CAPACITY: usize = 16;
 /// Limits the leader's memory. An isolated node reports tasks on all others.
 const MAX_PROBED: usize = 256;
 
-type ManagerMessages =
-    Pin<Box<dyn Stream<Item = Result<successor::ManagerMessage, Status>> + Send>>;
+type ManagerMessages = Pin<Box<dyn Stream<Item = Result<wire::ManagerMessage, Status>> + Send>>;
 
-type WorkerMessages = Pin<Box<dyn Stream<Item = Result<successor::WorkerMessage, Status>> + Send>>;
+type WorkerMessages = Pin<Box<dyn Stream<Item = Result<wire::WorkerMessage, Status>> + Send>>;
 
 impl Dispatch {
     /// Admits a worker, and starts its session.
@@ -68,7 +66,7 @@ impl Dispatch {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let known = state.node(node).ok_or_else(removed)?;
-        let has_metadata = successor::has_shutdown_metadata(request.metadata());
+        let has_metadata = wire::has_shutdown_metadata(request.metadata());
         let mut messages = request.into_inner();
         let Greeting {
             description,
@@ -112,25 +110,25 @@ impl Dispatch {
         });
         let mut response = Response::new(opened.await.map_err(|_| not_leading())??);
         if has_metadata {
-            successor::add_shutdown_metadata(response.metadata_mut());
+            wire::add_shutdown_metadata(response.metadata_mut());
         }
         Ok(response)
     }
 }
 
 #[tonic::async_trait]
-impl successor::dispatch_server::Dispatch for Dispatch {
+impl wire::dispatch_server::Dispatch for Dispatch {
     async fn session(
         &self,
-        request: Request<Streaming<successor::WorkerMessage>>,
+        request: Request<Streaming<wire::WorkerMessage>>,
     ) -> Result<Response<ManagerMessages>, Status> {
         self.open_session(request.map(StreamExt::boxed)).await
     }
 
     async fn holders(
         &self,
-        request: Request<v1::HoldersRequest>,
-    ) -> Result<Response<v1::HoldersAnswer>, Status> {
+        request: Request<wire::HoldersRequest>,
+    ) -> Result<Response<wire::HoldersAnswer>, Status> {
         let requester = channel::caller(&request)?.node;
         let (message, state) = (request.into_inner(), self.store.stale());
         self.term()?;
@@ -143,28 +141,28 @@ impl successor::dispatch_server::Dispatch for Dispatch {
         };
         let seen = self.live.seen(Instant::now(), 0);
         let holders = holders(&state, &seen, image, requester);
-        Ok(Response::new(v1::HoldersAnswer {
+        Ok(Response::new(wire::HoldersAnswer {
             holders: holders.into_iter().map(holder).collect(),
-            named: named.map(|it| v1::Image::from(&**it)),
+            named: named.map(|it| wire::Image::from(&**it)),
         }))
     }
 
     async fn belongs(
         &self,
-        request: Request<v1::BelongsRequest>,
-    ) -> Result<Response<v1::BelongsAnswer>, Status> {
+        request: Request<wire::BelongsRequest>,
+    ) -> Result<Response<wire::BelongsAnswer>, Status> {
         channel::caller(&request)?;
         let node: NodeId = wire::id(&request.into_inner().node, "node")
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         self.term()?;
         let belongs = self.store.stale().node(node).is_some();
-        Ok(Response::new(v1::BelongsAnswer { belongs }))
+        Ok(Response::new(wire::BelongsAnswer { belongs }))
     }
 
     async fn change_endpoint(
         &self,
-        request: Request<v1::EndpointRequest>,
-    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        request: Request<wire::EndpointRequest>,
+    ) -> Result<Response<wire::EndpointAnswer>, Status> {
         let node = channel::caller(&request)?.node;
         self.term()?;
         let response = super::containers::serve(self, node, request.into_inner()).await;
@@ -173,21 +171,21 @@ impl successor::dispatch_server::Dispatch for Dispatch {
 
     async fn renew_leases(
         &self,
-        request: Request<v1::LeasedTasks>,
-    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        request: Request<wire::LeasedTasks>,
+    ) -> Result<Response<wire::LeasedTasks>, Status> {
         let node = channel::caller(&request)?.node;
         let state = self.store.read().await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
         let mut tasks = request.into_inner().tasks;
         tasks
             .retain(|id| wire::id(id, "tasks").is_ok_and(|task| fence::grants(&state, node, task)));
-        Ok(Response::new(v1::LeasedTasks { tasks }))
+        Ok(Response::new(wire::LeasedTasks { tasks }))
     }
 
     async fn needed_images(
         &self,
-        request: Request<v1::ImageCandidates>,
-    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        request: Request<wire::ImageCandidates>,
+    ) -> Result<Response<wire::ImageCandidates>, Status> {
         let node = channel::caller(&request)?.node;
         let state = self.store.read().await;
         let state = &state.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -214,13 +212,13 @@ impl successor::dispatch_server::Dispatch for Dispatch {
             }
             needed.contains(&image, &it.names)
         });
-        Ok(Response::new(v1::ImageCandidates { images }))
+        Ok(Response::new(wire::ImageCandidates { images }))
     }
 
     async fn name_image(
         &self,
-        request: Request<v1::NameImageRequest>,
-    ) -> Result<Response<v1::NameImageAnswer>, Status> {
+        request: Request<wire::NameImageRequest>,
+    ) -> Result<Response<wire::NameImageAnswer>, Status> {
         let malformed = |error: WireError| Status::invalid_argument(error.to_string());
         let worker = channel::caller(&request)?.node;
         let message = request.into_inner();
@@ -228,19 +226,19 @@ impl successor::dispatch_server::Dispatch for Dispatch {
         let image = wire::message(message.image, "image").map_err(malformed)?;
         self.term()?;
         name_image(self, id, image, worker).await?;
-        Ok(Response::new(v1::NameImageAnswer {}))
+        Ok(Response::new(wire::NameImageAnswer {}))
     }
 }
 
-fn holder(holder: Holder) -> v1::Holder {
+fn holder(holder: Holder) -> wire::Holder {
     let state = match holder.state {
-        HolderState::Up => v1::HolderState::Up,
-        HolderState::Down => v1::HolderState::Down,
-        HolderState::Unheard => v1::HolderState::Unheard,
+        HolderState::Up => wire::HolderState::Up,
+        HolderState::Down => wire::HolderState::Down,
+        HolderState::Unheard => wire::HolderState::Unheard,
     };
-    v1::Holder {
+    wire::Holder {
         name: holder.name,
-        door: holder.door.map(v1::Address::from),
+        door: holder.door.map(wire::Address::from),
         state: state.into(),
     }
 }
@@ -368,7 +366,7 @@ async fn hello(messages: &mut WorkerMessages) -> Result<Greeting, Status> {
     let first = first.map_err(|_| {
         Status::deadline_exceeded("timed out waiting for the worker's hello message")
     })??;
-    let Some(successor::worker_message::Message::Hello(mut hello)) =
+    let Some(wire::worker_message::Message::Hello(mut hello)) =
         first.and_then(|first| first.message)
     else {
         return Err(Status::invalid_argument(
@@ -411,27 +409,29 @@ async fn hello(messages: &mut WorkerMessages) -> Result<Greeting, Status> {
     })
 }
 
-fn welcome(state: &State, session: u64, shutdown_accepted: bool) -> successor::ManagerMessage {
+fn welcome(state: &State, session: u64, shutdown_accepted: bool) -> wire::ManagerMessage {
     let spec = state
         .cluster()
         .map(|cluster| cluster.spec.clone())
         .unwrap_or_default();
     let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-    let welcome = message!(successor::Welcome {
+    let welcome = wire::Welcome {
         session,
         heartbeat_ms: millis(spec.heartbeat),
         down_after_ms: millis(spec.down_after),
         managers: Some(managers(&session::managers(state))),
         shutdown_accepted,
-    });
-    message!(successor::ManagerMessage {
-        message: Some(successor::manager_message::Message::Welcome(welcome))
-    })
+        ..Default::default()
+    };
+    wire::ManagerMessage {
+        message: Some(wire::manager_message::Message::Welcome(welcome)),
+        ..Default::default()
+    }
 }
 
-fn managers(managers: &session::Managers) -> v1::Managers {
+fn managers(managers: &session::Managers) -> wire::Managers {
     let addresses = managers.addresses.iter().copied();
-    v1::Managers {
+    wire::Managers {
         addresses: addresses.map(Into::into).collect(),
         nodes: managers.nodes.iter().map(|node| node.to_bytes()).collect(),
         feature_level: managers.feature_level,
@@ -462,7 +462,7 @@ fn probed_ids<T: wire::WireId>(ids: &[Vec<u8>], field: &'static str) -> Result<V
         .collect()
 }
 
-fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions, WireError> {
+fn task_conditions(message: &wire::TaskConditions) -> Result<TaskConditions, WireError> {
     let mut conditions = TaskConditions::new();
     let mut set = |ids: &[Vec<u8>], flag: fn(&mut skep_proto::task::TaskCondition) -> &mut bool| {
         for id in ids {
@@ -486,8 +486,8 @@ fn task_conditions(message: &successor::TaskConditions) -> Result<TaskConditions
 }
 
 /// Decodes a message. Returns `None` for a kind that only a newer worker knows.
-fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
-    use successor::worker_message::Message;
+fn decode_message(message: wire::WorkerMessage) -> Result<Option<FromWorker>, WireError> {
+    use wire::worker_message::Message;
     Ok(match message.message {
         // A repeated hello has only the engine labels.
         Some(Message::Hello(mut hello)) => hello
@@ -539,34 +539,39 @@ fn decode_message(message: successor::WorkerMessage) -> Result<Option<FromWorker
     })
 }
 
-fn message(outgoing: ToWorker) -> successor::ManagerMessage {
-    use successor::manager_message::Message;
+fn message(outgoing: ToWorker) -> wire::ManagerMessage {
+    use wire::manager_message::Message;
     let message = match outgoing {
-        ToWorker::Whole(sequence, assignment) => Message::Whole(v1::Whole {
+        ToWorker::Whole(sequence, assignment) => Message::Whole(wire::Whole {
             sequence,
-            assignment: Some(v1::Assignment::from(&*assignment)),
+            assignment: Some(wire::Assignment::from(&*assignment)),
         }),
-        ToWorker::Difference(sequence, difference) => Message::Difference(v1::NumberedDifference {
-            sequence,
-            difference: Some(v1::Difference::from(&*difference)),
-        }),
+        ToWorker::Difference(sequence, difference) => {
+            Message::Difference(wire::NumberedDifference {
+                sequence,
+                difference: Some(wire::Difference::from(&*difference)),
+            })
+        }
         ToWorker::Content(file, revision, content) => {
             Message::Content(wire::content_message(file, revision, &content))
         }
-        ToWorker::Drill { fault, freeze } => Message::Drill(message!(successor::DrillOrder {
-            fault: fault.as_ref().map(v1::DrillFault::from),
+        ToWorker::Drill { fault, freeze } => Message::Drill(wire::DrillOrder {
+            fault: fault.as_ref().map(wire::DrillFault::from),
             freeze,
-        })),
+            ..Default::default()
+        }),
         ToWorker::Managers(known) => Message::Managers(managers(&known)),
-        ToWorker::Place(place) => Message::Place(v1::Place::from(place)),
-        ToWorker::Roots(roots) => Message::Roots(v1::Roots::from(roots)),
+        ToWorker::Place(place) => Message::Place(wire::Place::from(place)),
+        ToWorker::Roots(roots) => Message::Roots(wire::Roots::from(roots)),
         ToWorker::Encryption(policy) => Message::Encryption((&policy).into()),
-        ToWorker::BeatAck(silent) => Message::BeatAck(message!(successor::BeatAck {
-            silent_nodes: silent.iter().map(|node| node.to_bytes()).collect()
-        })),
-        ToWorker::Committed(number) => Message::ReportCommitted(v1::ReportCommitted { number }),
+        ToWorker::BeatAck(silent) => Message::BeatAck(wire::BeatAck {
+            silent_nodes: silent.iter().map(|node| node.to_bytes()).collect(),
+            ..Default::default()
+        }),
+        ToWorker::Committed(number) => Message::ReportCommitted(wire::ReportCommitted { number }),
     };
-    message!(successor::ManagerMessage {
-        message: Some(message)
-    })
+    wire::ManagerMessage {
+        message: Some(message),
+        ..Default::default()
+    }
 }

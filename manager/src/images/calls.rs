@@ -8,12 +8,11 @@ use prost::Message;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::image::Digest;
-use skep_proto::message;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::v1::blobs_client::BlobsClient;
-use skep_proto::wire::v2::node_images_client::NodeImagesClient;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::blobs_client::BlobsClient;
+use skep_proto::wire::node_images_client::NodeImagesClient;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -90,11 +89,14 @@ impl ImageCalls {
     pub(crate) async fn pull(&self, pull: Pull) -> Result<Output, Status> {
         let task = task_for(&self.store.stale(), pull);
         let task = task.ok_or_else(|| Status::not_found("the service is gone"))?;
-        let task = v1::AssignedTask::from(&task).encode_to_vec();
+        let task = wire::AssignedTask::from(&task).encode_to_vec();
 
         let mut client = NodeImagesClient::new(self.nodes.open(pull.node).await?);
         client
-            .pull_image(message!(v2::PullImageRequest { task }))
+            .pull_image(wire::PullImageRequest {
+                task,
+                ..Default::default()
+            })
             .await?;
         Ok(Output::Nothing)
     }
@@ -116,7 +118,7 @@ impl ImageCalls {
 
     async fn request_copy(&self, image: Digest, node: NodeId) -> Result<(), Status> {
         let mut client = BlobsClient::new(self.nodes.open(node).await?);
-        let request = v1::CopyImageRequest {
+        let request = wire::CopyImageRequest {
             image: image.0.to_vec(),
         };
         client

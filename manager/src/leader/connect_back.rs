@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use skep_proto::channel;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::reachability_client::ReachabilityClient;
+use skep_proto::wire;
+use skep_proto::wire::reachability_client::ReachabilityClient;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tonic::{Code, Request, Response, Status};
@@ -23,11 +23,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Reachability(pub RaftStore);
 
 #[tonic::async_trait]
-impl v1::reachability_server::Reachability for Reachability {
+impl wire::reachability_server::Reachability for Reachability {
     async fn connect_back(
         &self,
-        request: Request<v1::ConnectBackRequest>,
-    ) -> Result<Response<v1::ConnectBackAnswer>, Status> {
+        request: Request<wire::ConnectBackRequest>,
+    ) -> Result<Response<wire::ConnectBackAnswer>, Status> {
         let (caller, state) = (channel::caller(&request)?.node, self.0.stale());
         let manager = state.node(caller).and_then(|node| node.manager.as_ref());
         let unknown = || Status::failed_precondition("the caller has no manager address");
@@ -35,7 +35,7 @@ impl v1::reachability_server::Reachability for Reachability {
         drop(state);
         let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
         let connected = matches!(connected, Ok(Ok(_)));
-        Ok(Response::new(v1::ConnectBackAnswer { connected }))
+        Ok(Response::new(wire::ConnectBackAnswer { connected }))
     }
 }
 
@@ -45,7 +45,12 @@ pub async fn request(peers: Peers, follower: SocketAddr) -> ConnectBack {
         return ConnectBack::NoResponse;
     };
     let mut client = ReachabilityClient::new(channel);
-    match timeout(CALL_TIMEOUT, client.connect_back(v1::ConnectBackRequest {})).await {
+    match timeout(
+        CALL_TIMEOUT,
+        client.connect_back(wire::ConnectBackRequest {}),
+    )
+    .await
+    {
         Ok(Ok(response)) if response.get_ref().connected => ConnectBack::Connected,
         Ok(Ok(_)) => ConnectBack::Failed,
         Ok(Err(status)) if status.code() == Code::Unimplemented => ConnectBack::Unsupported,

@@ -20,7 +20,6 @@ const MAX_PASSES: usize = 2000;
 
 /// What the loss of some nodes does. Tasks are named as SERVICE.SLOT.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Prediction {
     /// Their tasks that would not run again, with the reason.
     pub unplaced: BTreeMap<String, String>,

@@ -13,7 +13,6 @@ use skep_proto::time::ClusterTime;
 
 /// The image of a service's task spec, on a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub struct Pull {
     /// The service.
     pub service: ServiceId,
@@ -25,7 +24,6 @@ pub struct Pull {
 
 /// How far a pull has got.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum PullProgress {
     /// It has run since this time. The text is the error of an attempt that is being repeated.
     Running(ClusterTime, Option<String>),

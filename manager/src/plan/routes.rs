@@ -37,7 +37,6 @@ use versions::Versions;
 
 /// The routes of a cluster.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Served {
     /// Each with its service.
     pub routes: Vec<(Arc<Service>, Route)>,
@@ -71,7 +70,6 @@ struct Resolved {
 }
 
 /// A task that gets the requests of a route.
-#[non_exhaustive]
 pub struct Backend {
     /// The task.
     pub task: TaskId,

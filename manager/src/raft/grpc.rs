@@ -9,9 +9,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
-use skep_proto::wire::v1::raft_client::RaftClient;
-use skep_proto::wire::v1::raft_server::{Raft, RaftServer};
-use skep_proto::wire::v1::{RaftMessage, SnapshotChunk};
+use skep_proto::wire::raft_client::RaftClient;
+use skep_proto::wire::raft_server::{Raft, RaftServer};
+use skep_proto::wire::{RaftMessage, SnapshotChunk};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status, Streaming};
 

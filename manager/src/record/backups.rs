@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::message;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{self, WireError, WireId, v2};
+use skep_proto::wire::{self, WireError, WireId};
 
 use super::stored::backup_change::Kind;
 use super::stored::backup_part::Result as PartResult;
@@ -16,12 +15,12 @@ use crate::state::backups::{
     Saved, Settings, Timer, Trial,
 };
 
-const PHASES: [(Phase, v2::RestorePhase); 5] = [
-    (Phase::Fetching, v2::RestorePhase::Fetching),
-    (Phase::Switching, v2::RestorePhase::Switching),
-    (Phase::Starting, v2::RestorePhase::Starting),
-    (Phase::CleaningUp, v2::RestorePhase::CleaningUp),
-    (Phase::Ended, v2::RestorePhase::Ended),
+const PHASES: [(Phase, wire::RestorePhase); 5] = [
+    (Phase::Fetching, wire::RestorePhase::Fetching),
+    (Phase::Switching, wire::RestorePhase::Switching),
+    (Phase::Starting, wire::RestorePhase::Starting),
+    (Phase::CleaningUp, wire::RestorePhase::CleaningUp),
+    (Phase::Ended, wire::RestorePhase::Ended),
 ];
 
 const DUMP_STAGES: [(DumpStage, stored::DumpStage); 7] = [
@@ -44,8 +43,8 @@ pub(crate) fn write_phase(phase: Phase) -> i32 {
 }
 
 /// Leaves out the settings of feature level 9 that have their defaults.
-pub(crate) fn write_settings(settings: &Settings) -> v2::BackupSettings {
-    message!(v2::BackupSettings {
+pub(crate) fn write_settings(settings: &Settings) -> wire::BackupSettings {
+    wire::BackupSettings {
         repository: Some(settings.repository.clone()),
         password_secret: Some(settings.password_secret.clone()),
         env_secret: Some(settings.env_secret.clone()),
@@ -57,11 +56,12 @@ pub(crate) fn write_settings(settings: &Settings) -> v2::BackupSettings {
         cacert_secret: Some(settings.cacert_secret.clone()).filter(|name| !name.is_empty()),
         check_schedule: Some(settings.check_schedule.clone())
             .filter(|text| *text != Settings::default().check_schedule),
-    })
+        ..Default::default()
+    }
 }
 
 /// Takes the fields that `from` lacks from `old`.
-pub(crate) fn read_settings(from: v2::BackupSettings, old: Settings) -> Settings {
+pub(crate) fn read_settings(from: wire::BackupSettings, old: Settings) -> Settings {
     Settings {
         repository: from.repository.unwrap_or(old.repository),
         password_secret: from.password_secret.unwrap_or(old.password_secret),
@@ -76,17 +76,18 @@ pub(crate) fn read_settings(from: v2::BackupSettings, old: Settings) -> Settings
     }
 }
 
-pub(crate) fn write_saved(saved: &Saved) -> v2::SavedBackup {
-    message!(v2::SavedBackup {
+pub(crate) fn write_saved(saved: &Saved) -> wire::SavedBackup {
+    wire::SavedBackup {
         id: saved.id.clone(),
         node: saved.node.clone(),
         bytes: saved.bytes,
         added_bytes: saved.added_bytes,
         pause_ms: millis(saved.pause),
-    })
+        ..Default::default()
+    }
 }
 
-pub(crate) fn read_saved(from: v2::SavedBackup) -> Saved {
+pub(crate) fn read_saved(from: wire::SavedBackup) -> Saved {
     Saved {
         id: from.id,
         node: from.node,

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::message;
 use skep_proto::task::TaskCondition;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire::{self, WireError, WireId};
@@ -102,7 +101,7 @@ pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::Task
 pub(super) fn read_task(
     record: &stored::TaskCondition,
 ) -> Result<(TaskId, TaskCondition), WireError> {
-    let condition = message!(TaskCondition {
+    let condition = TaskCondition {
         has_closed_ports: record.closed_ports,
         has_stopped_accepting: record.stopped_accepting,
         has_listened: record.listened,
@@ -111,8 +110,9 @@ pub(super) fn read_task(
         is_stuck: record.stuck,
         is_paused: record.paused,
         lost_process: record.lost_process,
-        ended_at_memory_limit: record.ended_at_memory_limit
-    });
+        ended_at_memory_limit: record.ended_at_memory_limit,
+        ..Default::default()
+    };
     Ok((wire::id(&record.task, "condition.task")?, condition))
 }
 

@@ -6,17 +6,17 @@ use std::sync::Arc;
 use skep_proto::file::{Content, File};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId, TokenId};
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::v1::change::Change as Wire;
+use skep_proto::wire::change::Change as Wire;
 use skep_proto::wire::{
-    WireError, WireId, content, content_message, digest, enumeration, id, ipv4, message, v1,
+    self, WireError, WireId, content, content_message, digest, enumeration, id, ipv4, message,
     with_auth,
 };
 
 use super::patch;
 use crate::state::{Answer, Change, Entry};
 
-pub(super) fn write(entry: &Entry) -> v1::Entry {
-    v1::Entry {
+pub(super) fn write(entry: &Entry) -> wire::Entry {
+    wire::Entry {
         time_ms: entry.time.millis(),
         wall_ms: entry.wall.unix_millis(),
         request: entry.request.map(WireId::to_bytes),
@@ -27,14 +27,14 @@ pub(super) fn write(entry: &Entry) -> v1::Entry {
         changes: entry
             .changes
             .iter()
-            .map(|change| v1::Change {
+            .map(|change| wire::Change {
                 change: Some(write_change(change)),
             })
             .collect(),
     }
 }
 
-pub(super) fn read(from: v1::Entry) -> Result<Entry, WireError> {
+pub(super) fn read(from: wire::Entry) -> Result<Entry, WireError> {
     let changes = from.changes.into_iter().enumerate().map(|(at, change)| {
         read_change(change).map_err(|error| error.within(format_args!("changes[{at}]")))
     });
@@ -53,11 +53,11 @@ pub(super) fn read(from: v1::Entry) -> Result<Entry, WireError> {
     })
 }
 
-pub(super) fn write_answer(response: &Answer) -> v1::Answer {
-    use v1::answer::Answer as Wire;
-    v1::Answer {
+pub(super) fn write_answer(response: &Answer) -> wire::Answer {
+    use wire::answer::Answer as Wire;
+    wire::Answer {
         answer: Some(match response {
-            Answer::Done => Wire::Done(v1::Done {}),
+            Answer::Done => Wire::Done(wire::Done {}),
             Answer::Cluster(id) => Wire::Cluster(id.to_bytes()),
             Answer::Node(id) => Wire::Node(id.to_bytes()),
             Answer::Service(id) => Wire::Service(id.to_bytes()),
@@ -69,13 +69,13 @@ pub(super) fn write_answer(response: &Answer) -> v1::Answer {
     }
 }
 
-pub(super) fn read_answer(from: Option<v1::Answer>) -> Result<Answer, WireError> {
-    use v1::answer::Answer as Wire;
+pub(super) fn read_answer(from: Option<wire::Answer>) -> Result<Answer, WireError> {
+    use wire::answer::Answer as Wire;
     let response = from
         .and_then(|response| response.answer)
         .ok_or_else(|| WireError::missing("answer"))?;
     Ok(match response {
-        Wire::Done(v1::Done {}) => Answer::Done,
+        Wire::Done(wire::Done {}) => Answer::Done,
         Wire::Cluster(bytes) => Answer::Cluster(id(&bytes, "answer.cluster")?),
         Wire::Node(bytes) => Answer::Node(id(&bytes, "answer.node")?),
         Wire::Service(bytes) => Answer::Service(id(&bytes, "answer.service")?),
@@ -86,8 +86,8 @@ pub(super) fn read_answer(from: Option<v1::Answer>) -> Result<Answer, WireError>
     })
 }
 
-fn versioned<T: WireId>(id: T, version: u64) -> v1::VersionedId {
-    v1::VersionedId {
+fn versioned<T: WireId>(id: T, version: u64) -> wire::VersionedId {
+    wire::VersionedId {
         id: id.to_bytes(),
         version,
     }
@@ -98,13 +98,13 @@ pub(super) fn write_change(change: &Change) -> Wire {
         Change::PutCluster(cluster) => Wire::PutCluster(Box::new(cluster.as_ref().into())),
         Change::PutNode(node) => Wire::PutNode(Box::new(node.as_ref().into())),
         Change::DeleteNode { node, version } => Wire::DeleteNode(versioned(*node, *version)),
-        Change::Turned { node, status } => Wire::Turned(v1::Turned {
+        Change::Turned { node, status } => Wire::Turned(wire::Turned {
             node: node.to_bytes(),
             status: Some(status.into()),
         }),
         Change::GaveIngress { node, address } => write_gateway(*node, *address),
         Change::PutService(service) => Wire::PutService(Box::new(with_auth(service))),
-        Change::Revised { service, kept } => Wire::Revised(Box::new(v1::Revised {
+        Change::Revised { service, kept } => Wire::Revised(Box::new(wire::Revised {
             service: Some(with_auth(service)),
             kept: kept.clone(),
         })),
@@ -113,7 +113,7 @@ pub(super) fn write_change(change: &Change) -> Wire {
             service,
             version,
             update,
-        } => Wire::Progressed(v1::Progressed {
+        } => Wire::Progressed(wire::Progressed {
             service: service.to_bytes(),
             version: *version,
             update: Some(update.as_ref().into()),
@@ -123,15 +123,15 @@ pub(super) fn write_change(change: &Change) -> Wire {
         }
         Change::PutTask(task) => Wire::PutTask(task.as_ref().into()),
         Change::DeleteTask { task, version } => Wire::DeleteTask(versioned(*task, *version)),
-        Change::SetDesired { task, desired } => Wire::SetDesired(v1::SetDesired {
+        Change::SetDesired { task, desired } => Wire::SetDesired(wire::SetDesired {
             task: task.to_bytes(),
-            desired: v1::TaskState::from(*desired).into(),
+            desired: wire::TaskState::from(*desired).into(),
         }),
-        Change::Replaced { task, revision } => Wire::Replaced(v1::Replaced {
+        Change::Replaced { task, revision } => Wire::Replaced(wire::Replaced {
             task: task.to_bytes(),
             revision: *revision,
         }),
-        Change::Observed { task, status } => Wire::Observed(v1::Observed {
+        Change::Observed { task, status } => Wire::Observed(wire::Observed {
             task: task.to_bytes(),
             status: Some(status.into()),
         }),
@@ -148,11 +148,11 @@ pub(super) fn write_change(change: &Change) -> Wire {
             version,
         } => write_address(*network, *address, *version),
         Change::PutFile { file, content } => write_file(file, content.as_ref()),
-        Change::DeleteFile { file, version } => Wire::DeleteFile(v1::VersionedFile {
+        Change::DeleteFile { file, version } => Wire::DeleteFile(wire::VersionedFile {
             id: Some((*file).into()),
             version: *version,
         }),
-        Change::DropContent { file, revision } => Wire::DropContent(v1::FileRevisionKey {
+        Change::DropContent { file, revision } => Wire::DropContent(wire::FileRevisionKey {
             file: Some((*file).into()),
             revision: *revision,
         }),
@@ -165,14 +165,14 @@ pub(super) fn write_change(change: &Change) -> Wire {
 }
 
 fn write_gateway(node: NodeId, address: Ipv4Addr) -> Wire {
-    Wire::GaveIngress(v1::GatewayAddress {
+    Wire::GaveIngress(wire::GatewayAddress {
         node: node.to_bytes(),
         address: address.octets().to_vec(),
     })
 }
 
 fn write_address(network: NetworkId, address: Ipv4Addr, version: u64) -> Wire {
-    Wire::DeleteEndpoint(v1::VersionedAddress {
+    Wire::DeleteEndpoint(wire::VersionedAddress {
         network: network.to_bytes(),
         address: address.octets().to_vec(),
         version,
@@ -180,7 +180,7 @@ fn write_address(network: NetworkId, address: Ipv4Addr, version: u64) -> Wire {
 }
 
 fn write_file(file: &File, content: Option<&Content>) -> Wire {
-    Wire::PutFile(v1::PutFile {
+    Wire::PutFile(wire::PutFile {
         file: Some(file.into()),
         content: content.map(|content| content_message(file.id, file.newest(), content)),
     })
@@ -194,7 +194,7 @@ where
     message(Some(from), field)
 }
 
-fn read_change(from: v1::Change) -> Result<Change, WireError> {
+fn read_change(from: wire::Change) -> Result<Change, WireError> {
     let change = from.change.ok_or_else(|| super::unknown_kind("change"))?;
     Ok(match change {
         Wire::PutCluster(cluster) => {
@@ -230,7 +230,7 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
         },
         Wire::SetDesired(it) => Change::SetDesired {
             task: id(&it.task, "set_desired.task")?,
-            desired: enumeration::<v1::TaskState, _>(it.desired, "set_desired.desired")?,
+            desired: enumeration::<wire::TaskState, _>(it.desired, "set_desired.desired")?,
         },
         Wire::Replaced(it) => Change::Replaced {
             task: id(&it.task, "replaced.task")?,
@@ -267,14 +267,14 @@ fn read_change(from: v1::Change) -> Result<Change, WireError> {
     })
 }
 
-fn revised(from: v1::Revised) -> Result<Change, WireError> {
+fn revised(from: wire::Revised) -> Result<Change, WireError> {
     Ok(Change::Revised {
         service: Arc::new(message(from.service, "revised.service")?),
         kept: from.kept,
     })
 }
 
-fn progressed(from: v1::Progressed) -> Result<Change, WireError> {
+fn progressed(from: wire::Progressed) -> Result<Change, WireError> {
     Ok(Change::Progressed {
         service: id(&from.service, "progressed.service")?,
         version: from.version,
@@ -282,7 +282,7 @@ fn progressed(from: v1::Progressed) -> Result<Change, WireError> {
     })
 }
 
-fn put_file(from: v1::PutFile) -> Result<Change, WireError> {
+fn put_file(from: wire::PutFile) -> Result<Change, WireError> {
     let content = match from.content {
         Some(it) => Some(content(it)?.2),
         None => None,
@@ -293,7 +293,7 @@ fn put_file(from: v1::PutFile) -> Result<Change, WireError> {
     })
 }
 
-fn delete_endpoint(from: &v1::VersionedAddress) -> Result<Change, WireError> {
+fn delete_endpoint(from: &wire::VersionedAddress) -> Result<Change, WireError> {
     Ok(Change::DeleteEndpoint {
         network: id(&from.network, "delete_endpoint.network")?,
         address: ipv4(&from.address, "delete_endpoint.address")?,
@@ -301,14 +301,14 @@ fn delete_endpoint(from: &v1::VersionedAddress) -> Result<Change, WireError> {
     })
 }
 
-fn delete_token(from: v1::VersionedId) -> Result<Change, WireError> {
+fn delete_token(from: wire::VersionedId) -> Result<Change, WireError> {
     Ok(Change::DeleteToken {
         token: id::<TokenId>(&from.id, "delete_token.id")?,
         version: from.version,
     })
 }
 
-fn drop_content(from: v1::FileRevisionKey) -> Result<Change, WireError> {
+fn drop_content(from: wire::FileRevisionKey) -> Result<Change, WireError> {
     Ok(Change::DropContent {
         file: message(from.file, "drop_content.file")?,
         revision: from.revision,

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{self, WireError, WireId, v2};
+use skep_proto::wire::{self, WireError, WireId};
 
 use super::{stored, unknown_kind};
 use crate::state::{Job, Run, RunStatus};
 
-impl From<RunStatus> for v2::RunStatus {
+impl From<RunStatus> for wire::RunStatus {
     fn from(status: RunStatus) -> Self {
         match status {
             RunStatus::Queued => Self::Queued,
@@ -30,7 +30,7 @@ pub(super) fn write(service: ServiceId, job: &Job) -> stored::Job {
     };
     let runs = job.runs.iter().map(|run| stored::Run {
         number: run.number,
-        status: v2::RunStatus::from(run.status).into(),
+        status: wire::RunStatus::from(run.status).into(),
         scheduled: run.scheduled.map(WallTime::unix_millis),
         message: run.message.clone(),
         request: run.request.map(WireId::to_bytes),
@@ -92,13 +92,13 @@ fn read_run(from: stored::Run) -> Result<Run, WireError> {
     Ok(Run {
         number: from.number,
         status: match from.status() {
-            v2::RunStatus::Queued => RunStatus::Queued,
-            v2::RunStatus::Running => RunStatus::Running,
-            v2::RunStatus::Succeeded => RunStatus::Succeeded,
-            v2::RunStatus::Failed => RunStatus::Failed,
-            v2::RunStatus::TimedOut => RunStatus::TimedOut,
-            v2::RunStatus::Replaced => RunStatus::Replaced,
-            v2::RunStatus::Skipped => RunStatus::Skipped,
+            wire::RunStatus::Queued => RunStatus::Queued,
+            wire::RunStatus::Running => RunStatus::Running,
+            wire::RunStatus::Succeeded => RunStatus::Succeeded,
+            wire::RunStatus::Failed => RunStatus::Failed,
+            wire::RunStatus::TimedOut => RunStatus::TimedOut,
+            wire::RunStatus::Replaced => RunStatus::Replaced,
+            wire::RunStatus::Skipped => RunStatus::Skipped,
             _ => return Err(unknown_kind("status")),
         },
         scheduled: from.scheduled.map(WallTime::from_unix_millis),

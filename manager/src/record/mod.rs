@@ -30,7 +30,7 @@ pub(crate) mod stored {
 use prost::Message;
 use skep_proto::ids::NodeId;
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::{self, WireError, WireId};
 
 use crate::state::{Change, Entry, LogEntry, Object, Operation, SnapshotObject};
 use stored::Record;
@@ -68,13 +68,13 @@ pub enum RecordError {
 
 /// Encodes an entry.
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
-    encode(v1::record::Content::Entry(entry::write(entry)))
+    encode(wire::record::Content::Entry(entry::write(entry)))
 }
 
 /// The bytes that a change adds to an entry.
 pub fn change_size(change: &Change) -> usize {
     let change = Some(entry::write_change(change));
-    let length = v1::Change { change }.encoded_len();
+    let length = wire::Change { change }.encoded_len();
     1 + prost::length_delimiter_len(length) + length
 }
 
@@ -84,7 +84,7 @@ pub fn change_size(change: &Change) -> usize {
 /// Fails if any part of it is unknown or invalid.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
     match decode(bytes)? {
-        Some(v1::record::Content::Entry(entry)) => Ok(entry::read(entry)?),
+        Some(wire::record::Content::Entry(entry)) => Ok(entry::read(entry)?),
         _ => Err(RecordError::Kind {
             expected: "an entry",
         }),
@@ -93,7 +93,7 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, RecordError> {
 
 /// Encodes a state object.
 pub fn encode_object(object: &Object) -> Vec<u8> {
-    encode(v1::record::Content::Object(object::write(object)))
+    encode(wire::record::Content::Object(object::write(object)))
 }
 
 /// Decodes a state object.
@@ -102,7 +102,7 @@ pub fn encode_object(object: &Object) -> Vec<u8> {
 /// Fails if any part of it is unknown or invalid.
 pub fn decode_object(bytes: &[u8]) -> Result<Object, RecordError> {
     match decode(bytes)? {
-        Some(v1::record::Content::Object(object)) => Ok(object::read(object)?),
+        Some(wire::record::Content::Object(object)) => Ok(object::read(object)?),
         _ => Err(RecordError::Kind {
             expected: "an object",
         }),
@@ -114,17 +114,17 @@ fn unknown_kind(field: &str) -> WireError {
     WireError::new(field, reason)
 }
 
-fn encode(content: v1::record::Content) -> Vec<u8> {
-    v1::Record {
+fn encode(content: wire::record::Content) -> Vec<u8> {
+    wire::Record {
         version: VERSION,
         content: Some(content),
     }
     .encode_to_vec()
 }
 
-fn decode(bytes: &[u8]) -> Result<Option<v1::record::Content>, RecordError> {
+fn decode(bytes: &[u8]) -> Result<Option<wire::record::Content>, RecordError> {
     let record =
-        v1::Record::decode(bytes).map_err(|error| RecordError::Malformed(error.to_string()))?;
+        wire::Record::decode(bytes).map_err(|error| RecordError::Malformed(error.to_string()))?;
     if record.version == VERSION {
         Ok(record.content)
     } else {

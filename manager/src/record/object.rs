@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::v1::object::Object as Wire;
+use skep_proto::wire::object::Object as Wire;
 use skep_proto::wire::{
-    WireError, WireId, content, content_message, id, ipv4, message, number, optional, v1, with_auth,
+    self, WireError, WireId, content, content_message, id, ipv4, message, number, optional,
+    with_auth,
 };
 
 use super::entry::{read_answer, write_answer};
 use crate::state::{AppliedRequest, Mark, Meta, Object, Restarts, TaskTimes};
 
-pub(super) fn write(object: &Object) -> v1::Object {
-    v1::Object {
+pub(super) fn write(object: &Object) -> wire::Object {
+    wire::Object {
         object: Some(write_kind(object)),
     }
 }
@@ -22,12 +23,12 @@ fn write_kind(object: &Object) -> Wire {
         Object::Meta(meta) => Wire::Meta(write_meta(meta)),
         Object::Cluster(cluster) => Wire::Cluster(cluster.as_ref().into()),
         Object::Node(node) => Wire::Node(node.as_ref().into()),
-        Object::Gateway(node, address) => Wire::Gateway(v1::GatewayAddress {
+        Object::Gateway(node, address) => Wire::Gateway(wire::GatewayAddress {
             node: node.to_bytes(),
             address: address.octets().to_vec(),
         }),
         Object::Service(service) => Wire::Service(with_auth(service)),
-        Object::Task(task, times) => Wire::Task(v1::TimedTask {
+        Object::Task(task, times) => Wire::Task(wire::TimedTask {
             task: Some(task.as_ref().into()),
             running_ms: times.running.map(ClusterTime::millis),
             stopping_ms: times.stopping.map(ClusterTime::millis),
@@ -36,7 +37,7 @@ fn write_kind(object: &Object) -> Wire {
             lost: times.lost,
         }),
         Object::Network(network) => Wire::Network(network.as_ref().into()),
-        Object::Revision(network, index) => Wire::Revision(v1::NetworkIndex {
+        Object::Revision(network, index) => Wire::Revision(wire::NetworkIndex {
             network: network.to_bytes(),
             index: *index,
         }),
@@ -45,13 +46,13 @@ fn write_kind(object: &Object) -> Wire {
         Object::Endpoint(it) => Wire::Endpoint(it.as_ref().into()),
         Object::Token(stored) => Wire::Token(stored.as_ref().into()),
         Object::Image(image) => Wire::Image(image.as_ref().into()),
-        Object::Request(request, answered) => Wire::Request(v1::Answered {
+        Object::Request(request, answered) => Wire::Request(wire::Answered {
             request: request.to_bytes(),
             at_ms: answered.at.millis(),
             index: answered.index,
             answer: Some(write_answer(&answered.answer)),
         }),
-        Object::Restarts(service, slot, restarts) => Wire::Restarts(v1::Restarts {
+        Object::Restarts(service, slot, restarts) => Wire::Restarts(wire::Restarts {
             service: service.to_bytes(),
             slot: Some((*slot).into()),
             template: restarts.template,
@@ -59,25 +60,25 @@ fn write_kind(object: &Object) -> Wire {
             times_ms: write_times(&restarts.times),
             failed: restarts.failed,
         }),
-        Object::Failures(service, node, times) => Wire::Failures(v1::Failures {
+        Object::Failures(service, node, times) => Wire::Failures(wire::Failures {
             service: service.to_bytes(),
             node: node.to_bytes(),
             times_ms: write_times(times),
         }),
         Object::Drill(drill) => Wire::Drill(drill.as_ref().into()),
-        Object::Removal(node, index) => Wire::Removal(v1::Removal {
+        Object::Removal(node, index) => Wire::Removal(wire::Removal {
             node: node.to_bytes(),
             index: *index,
         }),
         Object::Event(event) => Wire::Event(event.as_ref().into()),
-        Object::Mark(mark, index) => Wire::Mark(v1::Mark {
+        Object::Mark(mark, index) => Wire::Mark(wire::Mark {
             index: *index,
             place: Some(write_mark(mark)),
         }),
     }
 }
 
-pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
+pub(super) fn read(from: wire::Object) -> Result<Object, WireError> {
     let object = from.object.ok_or_else(|| super::unknown_kind("object"))?;
     Ok(match object {
         Wire::Meta(meta) => Object::Meta(read_meta(meta)?),
@@ -138,8 +139,8 @@ pub(super) fn read(from: v1::Object) -> Result<Object, WireError> {
     })
 }
 
-fn write_meta(meta: &Meta) -> v1::Meta {
-    v1::Meta {
+fn write_meta(meta: &Meta) -> wire::Meta {
+    wire::Meta {
         index: meta.index,
         time_ms: meta.time.millis(),
         looked: meta.looked,
@@ -150,7 +151,7 @@ fn write_meta(meta: &Meta) -> v1::Meta {
     }
 }
 
-fn read_meta(from: v1::Meta) -> Result<Meta, WireError> {
+fn read_meta(from: wire::Meta) -> Result<Meta, WireError> {
     Ok(Meta {
         index: from.index,
         time: ClusterTime::from_millis(from.time_ms),
@@ -174,13 +175,13 @@ fn read_times(times: &[u64]) -> Vec<ClusterTime> {
         .collect()
 }
 
-fn write_mark(mark: &Mark) -> v1::mark::Place {
-    use v1::mark::Place;
+fn write_mark(mark: &Mark) -> wire::mark::Place {
+    use wire::mark::Place;
     match mark {
-        Mark::Cluster => Place::Cluster(v1::ClusterMark {}),
+        Mark::Cluster => Place::Cluster(wire::ClusterMark {}),
         Mark::Node(id) => Place::Node(id.to_bytes()),
         Mark::Service(id) => Place::Service(id.to_bytes()),
-        Mark::Slot(service, slot) => Place::Slot(v1::SlotMark {
+        Mark::Slot(service, slot) => Place::Slot(wire::SlotMark {
             service: service.to_bytes(),
             slot: Some((*slot).into()),
         }),
@@ -188,11 +189,11 @@ fn write_mark(mark: &Mark) -> v1::mark::Place {
     }
 }
 
-fn read_mark(from: Option<v1::mark::Place>) -> Result<Mark, WireError> {
-    use v1::mark::Place;
+fn read_mark(from: Option<wire::mark::Place>) -> Result<Mark, WireError> {
+    use wire::mark::Place;
     Ok(
         match from.ok_or_else(|| WireError::missing("mark.place"))? {
-            Place::Cluster(v1::ClusterMark {}) => Mark::Cluster,
+            Place::Cluster(wire::ClusterMark {}) => Mark::Cluster,
             Place::Node(bytes) => Mark::Node(id(&bytes, "mark.node")?),
             Place::Service(bytes) => Mark::Service(id(&bytes, "mark.service")?),
             Place::Slot(it) => Mark::Slot(

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use skep_proto::service::Service;
-use skep_proto::wire::{WireError, message, v1, with_auth};
+use skep_proto::wire::{self, WireError, message, with_auth};
 
 use crate::state::ServicePatch;
 
-pub(super) fn write(patch: &ServicePatch) -> v1::ServicePatch {
+pub(super) fn write(patch: &ServicePatch) -> wire::ServicePatch {
     let mut service = with_auth(&patch.service);
     for revision in &mut service.history {
         revision
@@ -20,7 +20,7 @@ pub(super) fn write(patch: &ServicePatch) -> v1::ServicePatch {
     for number in &templates_from_spec {
         service.templates.remove(number);
     }
-    v1::ServicePatch {
+    wire::ServicePatch {
         service: Some(service),
         kept_revisions: patch.kept_revisions.clone(),
         abandoned_revisions: patch.abandoned_revisions.clone(),
@@ -29,7 +29,7 @@ pub(super) fn write(patch: &ServicePatch) -> v1::ServicePatch {
     }
 }
 
-pub(super) fn read(mut from: v1::ServicePatch) -> Result<ServicePatch, WireError> {
+pub(super) fn read(mut from: wire::ServicePatch) -> Result<ServicePatch, WireError> {
     if let Some(service) = &mut from.service {
         for revision in service.history.iter_mut().filter(|it| it.spec.is_none()) {
             revision.spec.clone_from(&service.spec);

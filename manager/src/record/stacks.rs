@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_proto::message;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{self, WireError, WireId, v2};
+use skep_proto::wire::{self, WireError, WireId};
 
 use super::{stored, unknown_kind};
 use crate::state::stacks::{
@@ -55,12 +54,11 @@ pub(super) fn read(record: stored::StackRecord) -> Result<StackRecord, WireError
 
 fn write_release(release: &Release) -> stored::StackRelease {
     let spec = release.spec.clone();
-    let members = spec.members.into_iter().map(|member| {
-        message!(v2::ReleaseMember {
-            name: member.name,
-            depends_on: member.depends_on,
-            is_migration: member.is_migration,
-        })
+    let members = spec.members.into_iter().map(|member| wire::ReleaseMember {
+        name: member.name,
+        depends_on: member.depends_on,
+        is_migration: member.is_migration,
+        ..Default::default()
     });
     stored::StackRelease {
         stack: spec.stack,
@@ -119,7 +117,7 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
     })
 }
 
-pub(crate) fn read_member(member: v2::ReleaseMember) -> Member {
+pub(crate) fn read_member(member: wire::ReleaseMember) -> Member {
     Member {
         name: member.name,
         depends_on: member.depends_on,
@@ -152,31 +150,31 @@ fn read_versions(services: Vec<stored::ReleasedService>) -> Result<Versions, Wir
     Ok(versions)
 }
 
-pub(crate) fn write_phase(phase: Phase) -> v2::ReleasePhase {
+pub(crate) fn write_phase(phase: Phase) -> wire::ReleasePhase {
     match phase {
-        Phase::Queued => v2::ReleasePhase::Queued,
-        Phase::Applying => v2::ReleasePhase::Applying,
-        Phase::Verifying => v2::ReleasePhase::Verifying,
-        Phase::RollingBack => v2::ReleasePhase::RollingBack,
-        Phase::Succeeded => v2::ReleasePhase::Succeeded,
-        Phase::Failed => v2::ReleasePhase::Failed,
-        Phase::RolledBack => v2::ReleasePhase::RolledBack,
-        Phase::Superseded => v2::ReleasePhase::Superseded,
-        Phase::Unchanged => v2::ReleasePhase::Unchanged,
+        Phase::Queued => wire::ReleasePhase::Queued,
+        Phase::Applying => wire::ReleasePhase::Applying,
+        Phase::Verifying => wire::ReleasePhase::Verifying,
+        Phase::RollingBack => wire::ReleasePhase::RollingBack,
+        Phase::Succeeded => wire::ReleasePhase::Succeeded,
+        Phase::Failed => wire::ReleasePhase::Failed,
+        Phase::RolledBack => wire::ReleasePhase::RolledBack,
+        Phase::Superseded => wire::ReleasePhase::Superseded,
+        Phase::Unchanged => wire::ReleasePhase::Unchanged,
     }
 }
 
-fn read_phase(phase: v2::ReleasePhase) -> Result<Phase, WireError> {
+fn read_phase(phase: wire::ReleasePhase) -> Result<Phase, WireError> {
     Ok(match phase {
-        v2::ReleasePhase::Queued => Phase::Queued,
-        v2::ReleasePhase::Applying => Phase::Applying,
-        v2::ReleasePhase::Verifying => Phase::Verifying,
-        v2::ReleasePhase::RollingBack => Phase::RollingBack,
-        v2::ReleasePhase::Succeeded => Phase::Succeeded,
-        v2::ReleasePhase::Failed => Phase::Failed,
-        v2::ReleasePhase::RolledBack => Phase::RolledBack,
-        v2::ReleasePhase::Superseded => Phase::Superseded,
-        v2::ReleasePhase::Unchanged => Phase::Unchanged,
+        wire::ReleasePhase::Queued => Phase::Queued,
+        wire::ReleasePhase::Applying => Phase::Applying,
+        wire::ReleasePhase::Verifying => Phase::Verifying,
+        wire::ReleasePhase::RollingBack => Phase::RollingBack,
+        wire::ReleasePhase::Succeeded => Phase::Succeeded,
+        wire::ReleasePhase::Failed => Phase::Failed,
+        wire::ReleasePhase::RolledBack => Phase::RolledBack,
+        wire::ReleasePhase::Superseded => Phase::Superseded,
+        wire::ReleasePhase::Unchanged => Phase::Unchanged,
         _ => return Err(unknown_kind("release.phase")),
     })
 }

@@ -23,7 +23,7 @@ use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec, UpdateConfig}
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::{RecordError, decode_entry, decode_object, encode_entry, encode_object};
 use crate::state::{

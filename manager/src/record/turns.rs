@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::{self, WireError, WireId, v2};
+use skep_proto::wire::{self, WireError, WireId};
 
 use super::{stored, unknown_kind};
 use crate::state::{Stop, Turn, TurnPhase};
 
 pub(super) fn write(turn: &Turn) -> stored::Turn {
     let kind = match turn.stop {
-        Stop::DaemonRestart => v2::StopKind::DaemonRestart,
-        Stop::Reboot | Stop::Outage => v2::StopKind::Reboot,
-        Stop::Drain => v2::StopKind::Drain,
-        Stop::Removal => v2::StopKind::Removal,
+        Stop::DaemonRestart => wire::StopKind::DaemonRestart,
+        Stop::Reboot | Stop::Outage => wire::StopKind::Reboot,
+        Stop::Drain => wire::StopKind::Drain,
+        Stop::Removal => wire::StopKind::Removal,
     };
     let moves = turn.moves.iter().map(|(service, task)| stored::TurnMove {
         service: service.to_bytes(),
@@ -85,39 +85,39 @@ pub(super) fn read(record: stored::Turn) -> Result<Arc<Turn>, WireError> {
     }))
 }
 
-pub(crate) fn read_stop(kind: v2::StopKind) -> Result<Stop, WireError> {
+pub(crate) fn read_stop(kind: wire::StopKind) -> Result<Stop, WireError> {
     Ok(match kind {
-        v2::StopKind::DaemonRestart => Stop::DaemonRestart,
-        v2::StopKind::Reboot => Stop::Reboot,
-        v2::StopKind::Drain => Stop::Drain,
-        v2::StopKind::Removal => Stop::Removal,
+        wire::StopKind::DaemonRestart => Stop::DaemonRestart,
+        wire::StopKind::Reboot => Stop::Reboot,
+        wire::StopKind::Drain => Stop::Drain,
+        wire::StopKind::Removal => Stop::Removal,
         _ => return Err(unknown_kind("stop")),
     })
 }
 
-pub(crate) fn write_phase(phase: TurnPhase) -> v2::TurnPhase {
+pub(crate) fn write_phase(phase: TurnPhase) -> wire::TurnPhase {
     match phase {
-        TurnPhase::Queued => v2::TurnPhase::Queued,
-        TurnPhase::Evacuating => v2::TurnPhase::Evacuating,
-        TurnPhase::Ready => v2::TurnPhase::Ready,
-        TurnPhase::Claimed => v2::TurnPhase::Claimed,
-        TurnPhase::Granted => v2::TurnPhase::Granted,
-        TurnPhase::Recovering => v2::TurnPhase::Recovering,
-        TurnPhase::Succeeded => v2::TurnPhase::Succeeded,
-        TurnPhase::Failed => v2::TurnPhase::Failed,
+        TurnPhase::Queued => wire::TurnPhase::Queued,
+        TurnPhase::Evacuating => wire::TurnPhase::Evacuating,
+        TurnPhase::Ready => wire::TurnPhase::Ready,
+        TurnPhase::Claimed => wire::TurnPhase::Claimed,
+        TurnPhase::Granted => wire::TurnPhase::Granted,
+        TurnPhase::Recovering => wire::TurnPhase::Recovering,
+        TurnPhase::Succeeded => wire::TurnPhase::Succeeded,
+        TurnPhase::Failed => wire::TurnPhase::Failed,
     }
 }
 
-fn read_phase(phase: v2::TurnPhase) -> Result<TurnPhase, WireError> {
+fn read_phase(phase: wire::TurnPhase) -> Result<TurnPhase, WireError> {
     Ok(match phase {
-        v2::TurnPhase::Queued => TurnPhase::Queued,
-        v2::TurnPhase::Evacuating => TurnPhase::Evacuating,
-        v2::TurnPhase::Ready => TurnPhase::Ready,
-        v2::TurnPhase::Claimed => TurnPhase::Claimed,
-        v2::TurnPhase::Granted => TurnPhase::Granted,
-        v2::TurnPhase::Recovering => TurnPhase::Recovering,
-        v2::TurnPhase::Succeeded => TurnPhase::Succeeded,
-        v2::TurnPhase::Failed => TurnPhase::Failed,
+        wire::TurnPhase::Queued => TurnPhase::Queued,
+        wire::TurnPhase::Evacuating => TurnPhase::Evacuating,
+        wire::TurnPhase::Ready => TurnPhase::Ready,
+        wire::TurnPhase::Claimed => TurnPhase::Claimed,
+        wire::TurnPhase::Granted => TurnPhase::Granted,
+        wire::TurnPhase::Recovering => TurnPhase::Recovering,
+        wire::TurnPhase::Succeeded => TurnPhase::Succeeded,
+        wire::TurnPhase::Failed => TurnPhase::Failed,
         _ => return Err(unknown_kind("turn.phase")),
     })
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{WireError, WireId, id, message, v2};
+use skep_proto::wire::{self, WireError, WireId, id, message};
 
 use super::stored;
 use super::stored::volume_operation::Kind;
@@ -15,11 +15,11 @@ use crate::state::volumes::{
 use crate::state::{CopyReport, VolumeOperation, VolumeUser};
 
 fn write_loss(on_loss: Option<VolumeLoss>) -> i32 {
-    v2::VolumeLoss::from(on_loss).into()
+    wire::VolumeLoss::from(on_loss).into()
 }
 
 fn read_loss(number: i32) -> Result<Option<VolumeLoss>, WireError> {
-    let known = v2::VolumeLoss::try_from(number).map_err(|_| super::unknown_kind("on_loss"))?;
+    let known = wire::VolumeLoss::try_from(number).map_err(|_| super::unknown_kind("on_loss"))?;
     Ok(known.into())
 }
 

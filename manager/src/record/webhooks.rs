@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use skep_proto::file::Content;
 use skep_proto::time::WallTime;
-use skep_proto::wire::{WireError, v2};
+use skep_proto::wire::{self, WireError};
 
 use super::{stored, unknown_kind};
 use crate::state::webhooks::{Announcement, Message, Webhook, WebhookFormat};
 use crate::state::{Problem, ProblemKey, Severity, WebhookChange};
 
-impl From<WebhookFormat> for v2::WebhookFormat {
+impl From<WebhookFormat> for wire::WebhookFormat {
     fn from(format: WebhookFormat) -> Self {
         match format {
             WebhookFormat::Json => Self::Json,
@@ -23,16 +23,16 @@ impl From<WebhookFormat> for v2::WebhookFormat {
     }
 }
 
-impl TryFrom<v2::WebhookFormat> for WebhookFormat {
+impl TryFrom<wire::WebhookFormat> for WebhookFormat {
     type Error = WireError;
 
-    fn try_from(format: v2::WebhookFormat) -> Result<Self, WireError> {
+    fn try_from(format: wire::WebhookFormat) -> Result<Self, WireError> {
         match format {
-            v2::WebhookFormat::Json => Ok(Self::Json),
-            v2::WebhookFormat::Slack => Ok(Self::Slack),
-            v2::WebhookFormat::Ntfy => Ok(Self::Ntfy),
-            v2::WebhookFormat::Discord => Ok(Self::Discord),
-            v2::WebhookFormat::Ping => Ok(Self::Ping),
+            wire::WebhookFormat::Json => Ok(Self::Json),
+            wire::WebhookFormat::Slack => Ok(Self::Slack),
+            wire::WebhookFormat::Ntfy => Ok(Self::Ntfy),
+            wire::WebhookFormat::Discord => Ok(Self::Discord),
+            wire::WebhookFormat::Ping => Ok(Self::Ping),
             _ => Err(unknown_kind("format")),
         }
     }
@@ -59,7 +59,7 @@ fn write_webhook(webhook: &Webhook) -> stored::Webhook {
     stored::Webhook {
         version: webhook.version,
         url: webhook.url.bytes().to_vec(),
-        format: v2::WebhookFormat::from(webhook.format).into(),
+        format: wire::WebhookFormat::from(webhook.format).into(),
         period_ms: u64::try_from(webhook.period.as_millis()).unwrap_or(u64::MAX),
         announced: announced.collect(),
         queue: queue.collect(),

@@ -30,7 +30,6 @@ pub struct CertificateAuth {
 
 /// A client whose certificate is that of a valid token.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct CertifiedClient {
     /// Its name in events.
     pub actor: String,

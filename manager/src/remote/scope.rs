@@ -15,7 +15,7 @@ use skep_proto::limits::{IMAGE, REFERENCE, REQUEST};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::token::DeployScope;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
@@ -107,15 +107,15 @@ impl Bearer<'_> {
         }
     }
 
-    fn get_service(&self, mut message: v1::GetRequest) -> Result<v1::GetRequest, Status> {
+    fn get_service(&self, mut message: wire::GetRequest) -> Result<wire::GetRequest, Status> {
         message.reference = self.service(&message.reference)?.id.to_string();
         Ok(message)
     }
 
     fn anonymous_volumes(
         &self,
-        mut message: v1::AnonymousVolumesRequest,
-    ) -> Result<v1::AnonymousVolumesRequest, Status> {
+        mut message: wire::AnonymousVolumesRequest,
+    ) -> Result<wire::AnonymousVolumesRequest, Status> {
         message.service = self.service(&message.service)?.id.to_string();
         Ok(message)
     }
@@ -123,8 +123,8 @@ impl Bearer<'_> {
     /// Allows a network that one of the token's services uses: comparing a stack with its files needs the name.
     fn get_network(
         &self,
-        mut message: v1::GetNetworkRequest,
-    ) -> Result<v1::GetNetworkRequest, Status> {
+        mut message: wire::GetNetworkRequest,
+    ) -> Result<wire::GetNetworkRequest, Status> {
         limits::check(REFERENCE, "reference", message.reference.len())?;
         let found = resolve::network(self.state, &message.reference).ok();
         let names = self.bounds.services.iter();
@@ -150,8 +150,8 @@ impl Bearer<'_> {
 
     fn watch_service(
         &self,
-        mut message: v1::WatchServiceRequest,
-    ) -> Result<v1::WatchServiceRequest, Status> {
+        mut message: wire::WatchServiceRequest,
+    ) -> Result<wire::WatchServiceRequest, Status> {
         // The watch itself reports a service that has been removed meanwhile.
         let id = message.reference.parse();
         let gone = id.ok().and_then(|id| self.state.service(id));
@@ -164,8 +164,8 @@ impl Bearer<'_> {
 
     fn list_tasks(
         &self,
-        mut message: v1::ListTasksRequest,
-    ) -> Result<v1::ListTasksRequest, Status> {
+        mut message: wire::ListTasksRequest,
+    ) -> Result<wire::ListTasksRequest, Status> {
         if message.services.is_empty() {
             return Err(
                 self.refused("may list only the tasks of its own services; name the services")
@@ -178,7 +178,7 @@ impl Bearer<'_> {
         Ok(message)
     }
 
-    fn get_task(&self, mut message: v1::GetRequest) -> Result<v1::GetRequest, Status> {
+    fn get_task(&self, mut message: wire::GetRequest) -> Result<wire::GetRequest, Status> {
         limits::check(REFERENCE, "reference", message.reference.len())?;
         let found = resolve::task(self.state, &message.reference).ok();
         let of_ours = |service: &&Arc<Service>| self.bounds.services.contains(&service.spec.name);
@@ -195,8 +195,8 @@ impl Bearer<'_> {
 
     fn update_service(
         &self,
-        mut message: v1::UpdateServiceRequest,
-    ) -> Result<v1::UpdateServiceRequest, Status> {
+        mut message: wire::UpdateServiceRequest,
+    ) -> Result<wire::UpdateServiceRequest, Status> {
         let old = self.service(&message.reference)?;
         message.reference = old.id.to_string();
         if self.repeats(&message.request, &old)? {
@@ -218,7 +218,7 @@ impl Bearer<'_> {
         let kept = old.logins.of(&new.task.container.image.name);
         let auth = message.registry_auth.clone().map(Into::into);
         let other = auth.is_some() && auth.as_ref() != kept.map(|kept| &**kept);
-        if other || message.registry_auth_from() == v1::RegistryAuthFrom::PreviousSpec {
+        if other || message.registry_auth_from() == wire::RegistryAuthFrom::PreviousSpec {
             return Err(self.refused(format_args!(
                 "may not change the registry credentials of service \"{}\" (--with-registry-auth); the service \
                  keeps its current ones",
@@ -239,8 +239,8 @@ impl Bearer<'_> {
 
     fn rollback_service(
         &self,
-        mut message: v1::RollbackServiceRequest,
-    ) -> Result<v1::RollbackServiceRequest, Status> {
+        mut message: wire::RollbackServiceRequest,
+    ) -> Result<wire::RollbackServiceRequest, Status> {
         let old = self.service(&message.reference)?;
         message.reference = old.id.to_string();
         if self.repeats(&message.request, &old)? {
@@ -261,14 +261,14 @@ impl Bearer<'_> {
     /// Allows promoting or aborting a canary if everything that its update changes is within the bounds.
     fn change_rollout(
         &self,
-        mut message: v1::ChangeRolloutRequest,
-    ) -> Result<v1::ChangeRolloutRequest, Status> {
+        mut message: wire::ChangeRolloutRequest,
+    ) -> Result<wire::ChangeRolloutRequest, Status> {
         let old = self.service(&message.reference)?;
         message.reference = old.id.to_string();
-        let action = v1::RolloutAction::try_from(message.action);
+        let action = wire::RolloutAction::try_from(message.action);
         if !matches!(
             action,
-            Ok(v1::RolloutAction::Promote | v1::RolloutAction::Abort)
+            Ok(wire::RolloutAction::Promote | wire::RolloutAction::Abort)
         ) {
             return Err(
                 self.refused("may promote and abort a canary, not pause or resume an update")
@@ -306,7 +306,7 @@ impl Bearer<'_> {
 }
 
 /// Returns whether the images of an update are resolved at a registry.
-fn digest_check(message: &v1::UpdateServiceRequest) -> DigestCheck {
+fn digest_check(message: &wire::UpdateServiceRequest) -> DigestCheck {
     match message.no_resolve_image {
         true => DigestCheck::Nobody,
         false => DigestCheck::Registry,

@@ -27,7 +27,6 @@ const MAX_UPKEEP: usize = 8;
 
 /// A certificate that a route needs.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Order {
     /// Its name.
     pub host: String,

@@ -5,7 +5,7 @@ use skep_proto::limits::{self, Limit, task_size};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::validate;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::errors;
@@ -32,7 +32,7 @@ pub(crate) fn login(auth: Option<&RegistryAuth>) -> Result<(), Status> {
 }
 
 /// Checks what an update passes to a registry. The rest is checked with the spec, once its image is resolved.
-pub(crate) fn images(spec: &ServiceSpec, job: Option<&v1::JobBefore>) -> Result<(), Status> {
+pub(crate) fn images(spec: &ServiceSpec, job: Option<&wire::JobBefore>) -> Result<(), Status> {
     check(limits::NAME, "--name", spec.name.len())?;
     check(limits::IMAGE, "IMAGE", spec.task.container.image.name.len())?;
     let job = job.map(|job| validate::image("--before-update", &job.image));

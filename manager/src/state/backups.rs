@@ -165,7 +165,6 @@ pub(crate) struct Part {
 
 /// A snapshot that a node has saved.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Saved {
     /// Its ID, or the start of that.
     pub(crate) id: String,
@@ -298,7 +297,6 @@ impl Restore {
 
 /// A change to the records of backups.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct BackupChange(pub(crate) Edit);
 
 /// `None` removes the object.

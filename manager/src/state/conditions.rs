@@ -15,7 +15,6 @@ use super::{Operation, SnapshotObject, State, sentences};
 
 /// What an update waits for, or has ended with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct UpdateCondition {
     /// The target of that update.
     pub(crate) revision: u64,

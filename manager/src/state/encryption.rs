@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use skep_proto::encryption::{EncryptionPolicy, EncryptionStage};
-use skep_proto::message;
 use skep_proto::network::Network;
 use skep_proto::time::ClusterTime;
 
@@ -11,7 +10,6 @@ use super::State;
 
 /// The record of the setting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct EncryptionSetting {
     /// The log index of its last change; 0 if it never changed.
     pub(crate) version: u64,
@@ -64,10 +62,11 @@ impl State {
             let networks = self.networks().filter(|network| !network.spec.encrypted);
             changing.extend(networks.map(|network| network.id));
         }
-        message!(EncryptionPolicy {
+        EncryptionPolicy {
             version,
             stage,
-            changing
-        })
+            changing,
+            ..Default::default()
+        }
     }
 }

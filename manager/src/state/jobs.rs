@@ -15,7 +15,6 @@ use super::{ApplyError, Entry, Mark, State};
 
 /// The record of a scheduled job. It ends with the service or its schedule.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Job {
     /// The log index of its last change.
     pub(crate) version: u64,
@@ -41,7 +40,6 @@ pub struct Job {
 
 /// One run of a scheduled job.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Run {
     /// From 1.
     pub number: u64,
@@ -62,7 +60,6 @@ pub struct Run {
 
 /// How far a run has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub enum RunStatus {
     /// It waits until the tasks of the previous run have been told to stop.
     #[default]

@@ -153,7 +153,6 @@ pub struct State {
 
 /// A change that [`Change`] has no variant for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Operation {
     /// A change to the records of volumes.
     Volume(VolumeOperation),
@@ -185,7 +184,6 @@ pub enum Operation {
 
 /// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct LogEntry {
     /// The header, and the changes that are applied first.
     pub entry: Entry,

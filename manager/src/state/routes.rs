@@ -23,7 +23,6 @@ pub use settings::Settings;
 
 /// A change to the records for routes. Each is based on a version, which is 0 for a new record.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum RouteOperation {
     /// The new settings.
     PutSettings(u64, Arc<Settings>),
@@ -45,7 +44,6 @@ impl From<RouteOperation> for Operation {
 
 /// The certificate of a host, and the attempts to get the next.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Certificate {
     /// The log index of its last change.
     pub(crate) version: u64,
@@ -90,7 +88,6 @@ impl Certificate {
 
 /// A certificate with its key.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Issued {
     pub(crate) pem: Content,
     pub(crate) not_before: WallTime,

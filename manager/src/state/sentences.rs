@@ -2,7 +2,6 @@
 //!
 //! The wording is a stored format. No other module of the manager searches a message.
 
-use skep_proto::message;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::task::{CLOSED_PORTS, OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
 
@@ -31,10 +30,11 @@ pub(super) fn update_condition(service: &Service, update: &Update) -> UpdateCond
 }
 
 pub(super) fn task_condition(status: &TaskStatus) -> TaskCondition {
-    message!(TaskCondition {
+    TaskCondition {
         is_paused: status.message.contains(PAUSED),
         has_closed_ports: status.message.contains(CLOSED_PORTS),
         lost_process: status.message.contains(OUT_OF_MEMORY),
         ended_at_memory_limit: status.error.starts_with(OUT_OF_MEMORY),
-    })
+        ..Default::default()
+    }
 }

@@ -20,7 +20,6 @@ const LASTING: Duration = Duration::from_secs(6);
 
 /// The evidence against a node and its tasks, each with the time since when it holds.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct NodeCondition {
     /// Its containers and those of its peers do not reach each other, and the fault is this node's.
     pub(crate) isolated: Option<ClusterTime>,

@@ -44,7 +44,6 @@ pub(crate) enum TurnPhase {
 
 /// A node's request to be taken out, and how far it has got.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Turn {
     pub(crate) node: NodeId,
     pub(crate) id: RequestId,

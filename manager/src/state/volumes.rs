@@ -35,7 +35,6 @@ const MAX_STEM: usize = 220;
 
 /// A slot of a service, by name: it outlives the service.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-#[non_exhaustive]
 pub struct VolumeUser {
     /// The name of the service.
     pub service: Arc<str>,

@@ -77,7 +77,6 @@ pub(crate) struct Message {
 
 /// The new record of a webhook, or its removal.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct WebhookChange {
     pub(crate) name: String,
     /// `None` removes it.

@@ -2,7 +2,7 @@
 
 use skep_proto::level::Feature;
 use skep_proto::network::{OVERLAY_MTU, WIREGUARD_OVERHEAD};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Relay;
@@ -11,8 +11,8 @@ use crate::dispatch::assign::node_view;
 impl Relay {
     pub(super) async fn diagnose(
         &self,
-        mut request: v1::DiagnoseNetworkRequest,
-    ) -> Result<v1::DiagnoseNetworkAnswer, Status> {
+        mut request: wire::DiagnoseNetworkRequest,
+    ) -> Result<wire::DiagnoseNetworkAnswer, Status> {
         let state = self.state().await;
         let id = wire::id(&request.node, "node")
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -24,7 +24,7 @@ impl Relay {
                 "its release cannot take part; upgrade it",
             ));
         }
-        if request.phase() == v1::DiagnosisPhase::Listen {
+        if request.phase() == wire::DiagnosisPhase::Listen {
             // The size of a cleartext probe. A node that encrypts all traffic subtracts what encryption adds.
             let mtus =
                 state

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_proto::limits::{ARGUMENT, ARGUMENTS, TEXT};
 
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
@@ -25,7 +25,7 @@ pub(crate) async fn first_message<T>(input: &mut Streaming<T>) -> Result<T, Stat
     first.ok_or_else(|| Status::invalid_argument("the start message is missing"))
 }
 
-pub(crate) fn check_command(start: &v1::ExecStart) -> Result<(), Status> {
+pub(crate) fn check_command(start: &wire::ExecStart) -> Result<(), Status> {
     for (field, words) in [("COMMAND", &start.args), ("--env", &start.env)] {
         limits::check(ARGUMENTS, field, words.len())?;
         let longest = words.iter().map(String::len).max();
@@ -42,9 +42,9 @@ impl Relay {
     pub(super) async fn pass_exec(
         &self,
         caller: Caller,
-        mut input: Streaming<v1::ExecInput>,
-    ) -> Result<ResponseStream<v1::ExecOutput>, Status> {
-        let Some(v1::exec_input::What::Start(mut start)) = first_message(&mut input).await?.what
+        mut input: Streaming<wire::ExecInput>,
+    ) -> Result<ResponseStream<wire::ExecOutput>, Status> {
+        let Some(wire::exec_input::What::Start(mut start)) = first_message(&mut input).await?.what
         else {
             return Err(Status::invalid_argument(
                 "the first message must be an exec start message",
@@ -64,8 +64,8 @@ impl Relay {
             .map_err(Status::failed_precondition)?;
         start.reference = task.id.to_string();
         let (to_node, from_user) = mpsc::channel(BUFFER);
-        let start = v1::ExecInput {
-            what: Some(v1::exec_input::What::Start(start)),
+        let start = wire::ExecInput {
+            what: Some(wire::exec_input::What::Start(start)),
         };
         // The channel is still empty, so this cannot fail.
         let _ = to_node.try_send(start);
@@ -78,10 +78,10 @@ impl Relay {
 
 /// Relays in both directions until one side disconnects, then closes the other.
 async fn relay_streams(
-    mut from_user: Streaming<v1::ExecInput>,
-    to_node: mpsc::Sender<v1::ExecInput>,
-    mut from_node: Streaming<v1::ExecOutput>,
-    to_user: mpsc::Sender<Result<v1::ExecOutput, Status>>,
+    mut from_user: Streaming<wire::ExecInput>,
+    to_node: mpsc::Sender<wire::ExecInput>,
+    mut from_node: Streaming<wire::ExecOutput>,
+    to_user: mpsc::Sender<Result<wire::ExecOutput, Status>>,
 ) {
     let there = async {
         loop {

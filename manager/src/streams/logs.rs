@@ -8,7 +8,7 @@ use futures_util::stream::{SelectAll, Stream, StreamExt};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::task::Task;
-use skep_proto::wire::{WireId, v1, v2};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status};
@@ -26,15 +26,15 @@ const RECORDS_PER_RESPONSE: usize = 64;
 /// Maximum number of logs read at once. Each has its own connection, so that none blocks another.
 const MAX_SOURCES: usize = 500;
 
-type Sender = mpsc::Sender<Result<v1::LogsAnswer, Status>>;
+type Sender = mpsc::Sender<Result<wire::LogsAnswer, Status>>;
 type LiveSources = SelectAll<Pin<Box<dyn Stream<Item = (u32, Option<SourceMessage>)> + Send>>>;
 
 impl Relay {
     /// Streams the requested logs.
     pub(super) async fn read_logs(
         &self,
-        request: Request<v1::LogsRequest>,
-    ) -> Result<ResponseStream<v1::LogsAnswer>, Status> {
+        request: Request<wire::LogsRequest>,
+    ) -> Result<ResponseStream<wire::LogsAnswer>, Status> {
         let state = self.state().await;
         let access = Caller::of(&request).access(&state)?;
         let is_docker = skep_proto::engine_api::is_caller(&request);
@@ -86,9 +86,9 @@ struct ClientGone;
 
 struct LogSession {
     relay: Relay,
-    range: v1::LogRange,
+    range: wire::LogRange,
     /// The logs of ended tasks, which each node sends as one stream.
-    old: Vec<(Arc<Node>, v2::ListLogsResponse)>,
+    old: Vec<(Arc<Node>, wire::ListLogsResponse)>,
     sender: Sender,
     /// Tasks whose logs were opened or skipped.
     known: BTreeSet<TaskId>,
@@ -132,7 +132,7 @@ impl LogSession {
         self.numbers += 1;
         self.known.insert(task.id);
         let node = task.node.and_then(|id| state.node(id));
-        let source = v1::LogSource {
+        let source = wire::LogSource {
             number,
             task: task.id.to_bytes(),
             node: task.node.map(WireId::to_bytes).unwrap_or_default(),
@@ -140,7 +140,7 @@ impl LogSession {
             name: tasks::name(state, task),
             node_name: node.map_or_else(String::new, |node| node.description.hostname.clone()),
         };
-        self.send(v1::logs_answer::What::Source(source)).await?;
+        self.send(wire::logs_answer::What::Source(source)).await?;
         let relay = self.relay.clone();
         let inbox = source::open(relay, state.clone(), task.clone(), self.range, number);
         Ok((number, inbox))
@@ -150,7 +150,7 @@ impl LogSession {
     async fn open_old(
         &mut self,
         node: Arc<Node>,
-        logs: Vec<v2::TaskLog>,
+        logs: Vec<wire::TaskLog>,
     ) -> Result<Option<(u32, mpsc::Receiver<SourceMessage>)>, ClientGone> {
         let first = self.numbers;
         let mut tasks = Vec::new();
@@ -160,7 +160,7 @@ impl LogSession {
             };
             // A log whose description is damaged has no service.
             let service = log.service_id.parse().unwrap_or(ServiceId::new(0));
-            let source = v1::LogSource {
+            let source = wire::LogSource {
                 number: self.numbers,
                 task: task.to_bytes(),
                 node: node.id.to_bytes(),
@@ -168,7 +168,7 @@ impl LogSession {
                 name: log.name,
                 node_name: node.description.hostname.clone(),
             };
-            self.send(v1::logs_answer::What::Source(source)).await?;
+            self.send(wire::logs_answer::What::Source(source)).await?;
             self.numbers += 1;
             self.known.insert(task);
             tasks.push(log.task);
@@ -280,17 +280,19 @@ impl LogSession {
         new
     }
 
-    async fn show(&self, records: Vec<v1::LogRecord>) -> Result<(), ClientGone> {
-        self.send(v1::logs_answer::What::Records(v1::LogRecords { records }))
-            .await
+    async fn show(&self, records: Vec<wire::LogRecord>) -> Result<(), ClientGone> {
+        self.send(wire::logs_answer::What::Records(wire::LogRecords {
+            records,
+        }))
+        .await
     }
 
     async fn notice(&self, text: String) -> Result<(), ClientGone> {
-        self.send(v1::logs_answer::What::Notice(text)).await
+        self.send(wire::logs_answer::What::Notice(text)).await
     }
 
-    async fn send(&self, what: v1::logs_answer::What) -> Result<(), ClientGone> {
-        let response = v1::LogsAnswer { what: Some(what) };
+    async fn send(&self, what: wire::logs_answer::What) -> Result<(), ClientGone> {
+        let response = wire::LogsAnswer { what: Some(what) };
         self.sender.send(Ok(response)).await.map_err(|_| ClientGone)
     }
 }

@@ -22,8 +22,8 @@ use skep_proto::channel::{self, Identity};
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::Task;
-use skep_proto::wire::v1::containers_client::ContainersClient;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::containers_client::ContainersClient;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
@@ -125,15 +125,15 @@ struct NodeConnection {
 }
 
 #[tonic::async_trait]
-impl v1::streams_server::Streams for Relay {
-    type LogsStream = ResponseStream<v1::LogsAnswer>;
-    type ExecStream = ResponseStream<v1::ExecOutput>;
-    type ProbeStream = Streaming<v1::Probed>;
+impl wire::streams_server::Streams for Relay {
+    type LogsStream = ResponseStream<wire::LogsAnswer>;
+    type ExecStream = ResponseStream<wire::ExecOutput>;
+    type ProbeStream = Streaming<wire::Probed>;
 
     async fn probe(
         &self,
-        request: Request<v1::ProbeRequest>,
-    ) -> Result<Response<Streaming<v1::Probed>>, Status> {
+        request: Request<wire::ProbeRequest>,
+    ) -> Result<Response<Streaming<wire::Probed>>, Status> {
         let (message, state) = (request.into_inner(), self.state().await);
         let id = wire::id(&message.node, "node");
         let id = id.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -150,43 +150,43 @@ impl v1::streams_server::Streams for Relay {
 
     async fn anonymous_volumes(
         &self,
-        request: Request<v1::AnonymousVolumesRequest>,
-    ) -> Result<Response<v1::AnonymousVolumesAnswer>, Status> {
+        request: Request<wire::AnonymousVolumesRequest>,
+    ) -> Result<Response<wire::AnonymousVolumesAnswer>, Status> {
         let state = self.state().await;
         let service = Caller::of(&request)
             .access(&state)?
             .service(&request.get_ref().service)?;
         let targets = self.anonymous_targets(&service.id.to_string()).await?;
-        Ok(Response::new(v1::AnonymousVolumesAnswer { targets }))
+        Ok(Response::new(wire::AnonymousVolumesAnswer { targets }))
     }
 
     async fn usage(
         &self,
-        _: Request<v1::UsageRequest>,
-    ) -> Result<Response<v1::UsageAnswer>, Status> {
+        _: Request<wire::UsageRequest>,
+    ) -> Result<Response<wire::UsageAnswer>, Status> {
         let nodes = self.node_usage().await;
-        Ok(Response::new(v1::UsageAnswer { nodes }))
+        Ok(Response::new(wire::UsageAnswer { nodes }))
     }
 
     async fn diagnose_network(
         &self,
-        request: Request<v1::DiagnoseNetworkRequest>,
-    ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
+        request: Request<wire::DiagnoseNetworkRequest>,
+    ) -> Result<Response<wire::DiagnoseNetworkAnswer>, Status> {
         Ok(Response::new(self.diagnose(request.into_inner()).await?))
     }
 
     async fn logs(
         &self,
-        request: Request<v1::LogsRequest>,
-    ) -> Result<Response<ResponseStream<v1::LogsAnswer>>, Status> {
+        request: Request<wire::LogsRequest>,
+    ) -> Result<Response<ResponseStream<wire::LogsAnswer>>, Status> {
         let answers = self.read_logs(request).await?;
         Ok(Response::new(answers))
     }
 
     async fn exec(
         &self,
-        request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
+        request: Request<Streaming<wire::ExecInput>>,
+    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
         let answers = self
             .pass_exec(Caller::of(&request), request.into_inner())
             .await?;

@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use skep_proto::message;
 use skep_proto::node::{Node, NodeState};
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
@@ -18,7 +17,7 @@ const CONCURRENT_NODES: usize = 64;
 
 pub(crate) struct NodeResponses<T> {
     pub(crate) responses: Vec<(Arc<Node>, T)>,
-    pub(crate) silent: Vec<v2::SilentNode>,
+    pub(crate) silent: Vec<wire::SilentNode>,
 }
 
 type Query<'a, T> = dyn Fn(Channel) -> BoxFuture<'static, Result<Response<T>, Status>> + Sync + 'a;
@@ -60,16 +59,17 @@ impl Relay {
     }
 }
 
-fn silent(node: &Node, status: &Status) -> v2::SilentNode {
+fn silent(node: &Node, status: &Status) -> wire::SilentNode {
     let reason = match status.code() {
         _ if node.status.state == NodeState::Down => "it is down",
         Code::Unimplemented => "it runs an older release",
         Code::Unavailable => "it does not answer",
         _ => status.message(),
     };
-    message!(v2::SilentNode {
+    wire::SilentNode {
         name: node.description.hostname.clone(),
         is_manager: node.manager.is_some(),
         reason: reason.to_owned(),
-    })
+        ..Default::default()
+    }
 }

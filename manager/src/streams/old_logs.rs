@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::message;
 use skep_proto::node::Node;
-use skep_proto::wire::v2::node_tasks_client::NodeTasksClient;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::node_tasks_client::NodeTasksClient;
 use time::OffsetDateTime;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -21,7 +20,7 @@ use crate::state::State;
 
 const LIST_TIMEOUT: Duration = Duration::from_secs(4);
 
-pub(super) type OldLogs = NodeResponses<v2::ListLogsResponse>;
+pub(super) type OldLogs = NodeResponses<wire::ListLogsResponse>;
 
 impl Relay {
     /// Lists the logs and gaps within `range`. Fails for a reference that neither the managers nor the nodes know.
@@ -30,9 +29,9 @@ impl Relay {
         state: &State,
         access: &Access<'_>,
         selection: &Selection,
-        range: v1::LogRange,
+        range: wire::LogRange,
     ) -> Result<OldLogs, Status> {
-        let mut request = v2::ListLogsRequest::default();
+        let mut request = wire::ListLogsRequest::default();
         let references = &mut request.references;
         references.extend(
             selection
@@ -102,7 +101,7 @@ impl Relay {
     pub(crate) async fn log_gaps(
         &self,
         caller: &Caller,
-        request: v1::LogsRequest,
+        request: wire::LogsRequest,
     ) -> Result<Vec<String>, Status> {
         let state = self.state().await;
         let access = caller.access(&state)?;
@@ -130,8 +129,8 @@ impl Relay {
         }
         let gone = latest.into_iter().map(|((name, node, cause), end)| {
             let why = match cause {
-                v2::LogGapCause::Age => "a node keeps the log of a removed task for 7 days",
-                v2::LogGapCause::Rotation => {
+                wire::LogGapCause::Age => "a node keeps the log of a removed task for 7 days",
+                wire::LogGapCause::Rotation => {
                     "the log was rotated; keep more with --log-opt max-size"
                 }
                 _ => "the node needed the space",
@@ -155,7 +154,7 @@ impl Relay {
         &self,
         node: Arc<Node>,
         tasks: Vec<String>,
-        range: v1::LogRange,
+        range: wire::LogRange,
         first: u32,
     ) -> mpsc::Receiver<SourceMessage> {
         let (sender, receiver) = mpsc::channel(2);
@@ -163,15 +162,16 @@ impl Relay {
         tokio::spawn(async move {
             let read = async {
                 let channel = relay.channel(&node).await.map_err(Status::unavailable)?;
-                let request = message!(v2::ReadLogsRequest {
+                let request = wire::ReadLogsRequest {
                     tasks,
-                    range: Some(range)
-                });
+                    range: Some(range),
+                    ..Default::default()
+                };
                 let mut stream = NodeTasksClient::new(channel)
                     .read_logs(request)
                     .await?
                     .into_inner();
-                while let Some(v1::LogRecords { mut records }) = stream.message().await? {
+                while let Some(wire::LogRecords { mut records }) = stream.message().await? {
                     for record in &mut records {
                         record.source = record.source.saturating_add(first);
                     }
@@ -194,7 +194,7 @@ impl Relay {
     }
 }
 
-fn retain(found: &mut OldLogs, is_wanted: &dyn Fn(&v2::TaskLog) -> bool) {
+fn retain(found: &mut OldLogs, is_wanted: &dyn Fn(&wire::TaskLog) -> bool) {
     for (_, listed) in &mut found.responses {
         listed.logs.retain(is_wanted);
         listed

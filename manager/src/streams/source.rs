@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use skep_proto::node::NodeState;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
 
@@ -27,7 +27,7 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// A message from a log source.
 pub enum SourceMessage {
     /// Records, in order.
-    Records(Vec<v1::LogRecord>),
+    Records(Vec<wire::LogRecord>),
     /// All existing records have been sent; later ones are new.
     CaughtUp,
     /// Reading failed, for this reason.
@@ -42,7 +42,7 @@ pub fn open(
     relay: Relay,
     state: State,
     task: Arc<Task>,
-    range: v1::LogRange,
+    range: wire::LogRange,
     number: u32,
 ) -> mpsc::Receiver<SourceMessage> {
     let (sender, receiver) = mpsc::channel(BUFFER);
@@ -91,7 +91,7 @@ struct Position {
 }
 
 impl Position {
-    fn pass(&mut self, record: &v1::LogRecord) {
+    fn pass(&mut self, record: &wire::LogRecord) {
         if record.at_ns != self.at_ns {
             self.at_ns = record.at_ns;
             self.of_that_time = 0;
@@ -114,7 +114,7 @@ enum Stop {
 async fn read(
     relay: &Relay,
     task: &Task,
-    (range, number): (v1::LogRange, u32),
+    (range, number): (wire::LogRange, u32),
     position: &mut Option<Position>,
     sender: &mpsc::Sender<SourceMessage>,
 ) -> Result<(), String> {
@@ -150,7 +150,7 @@ async fn read(
 async fn read_once(
     relay: &Relay,
     task: &Task,
-    (range, number): (v1::LogRange, u32),
+    (range, number): (wire::LogRange, u32),
     position: &mut Option<Position>,
     sender: &mpsc::Sender<SourceMessage>,
 ) -> Stop {
@@ -165,7 +165,7 @@ async fn read_once(
     };
     // If nothing of the tail has arrived yet, start over.
     *position = position.filter(|place| place.caught_up || place.of_that_time > 0);
-    let again = position.as_ref().map(|position| v1::LogRange {
+    let again = position.as_ref().map(|position| wire::LogRange {
         tail: None,
         since_ns: Some(position.at_ns),
         ..range
@@ -173,7 +173,7 @@ async fn read_once(
     let mut passed = position
         .as_ref()
         .map_or(0, |position| position.of_that_time);
-    let request = v1::ContainerLogsRequest {
+    let request = wire::ContainerLogsRequest {
         reference: task.id.to_string(),
         range: Some(again.unwrap_or(range)),
     };

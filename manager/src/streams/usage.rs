@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::message;
 use skep_proto::task::TaskState;
-use skep_proto::wire::{WireId, v1, v2};
+use skep_proto::wire::{self, WireId};
 use tonic::Status;
 
 use super::{Caller, NodeConnection, Relay, tasks};
@@ -25,13 +24,13 @@ impl Relay {
         state: &State,
         (node, references): (NodeId, Vec<String>),
         known: Option<NodeConnection>,
-    ) -> Option<(NodeConnection, Vec<v1::ContainerStats>)> {
+    ) -> Option<(NodeConnection, Vec<wire::ContainerStats>)> {
         let request = async {
             let mut connection = match known {
                 Some(known) => known,
                 None => self.reach_node(state.node(node)?).await.ok()?,
             };
-            let stream = connection.client.stats(v1::ContainerStatsRequest {
+            let stream = connection.client.stats(wire::ContainerStatsRequest {
                 references,
                 once: true,
             });
@@ -42,7 +41,7 @@ impl Relay {
     }
 
     /// Measures the containers of each node that responds.
-    pub(crate) async fn container_usage(&self) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
+    pub(crate) async fn container_usage(&self) -> Vec<(NodeId, Vec<wire::ContainerStats>)> {
         let state = self.store.stale();
         let nodes = state.nodes().map(|node| node.id).collect();
         self.usage_on(&state, nodes).await
@@ -52,7 +51,7 @@ impl Relay {
         &self,
         state: &State,
         nodes: BTreeSet<NodeId>,
-    ) -> Vec<(NodeId, Vec<v1::ContainerStats>)> {
+    ) -> Vec<(NodeId, Vec<wire::ContainerStats>)> {
         let measure = |node: NodeId| async move {
             let (_, all) = self.stats(state, (node, Vec::new()), None).await?;
             Some((node, all))
@@ -69,7 +68,7 @@ impl Relay {
         &self,
         caller: &Caller,
         references: &[String],
-    ) -> Result<v2::GetTaskStatsResponse, Status> {
+    ) -> Result<wire::GetTaskStatsResponse, Status> {
         let state = self.state().await;
         let access = caller.access(&state)?;
         let selection = tasks::select(&state, &access, references, false)?;
@@ -98,7 +97,7 @@ impl Relay {
         let mut tasks = Vec::from_iter(wanted.iter().filter_map(|task| {
             let stats = measured.remove(&task.id.to_string())?;
             let limits = state.template(task.service, task.template)?.limits;
-            Some(message!(v2::TaskStats {
+            Some(wire::TaskStats {
                 id: stats.id,
                 name: tasks::name(&state, task),
                 service: state.service(task.service)?.spec.name.clone(),
@@ -108,20 +107,22 @@ impl Relay {
                 memory: stats.memory,
                 memory_limit: limits.memory,
                 pids: stats.pids,
-            }))
+                ..Default::default()
+            })
         }));
         tasks.sort_by(|one, other| one.service.cmp(&other.service));
         let silent_nodes = silent.into_iter().map(|node| state.host(node)).collect();
-        Ok(message!(v2::GetTaskStatsResponse {
+        Ok(wire::GetTaskStatsResponse {
             tasks,
-            silent_nodes
-        }))
+            silent_nodes,
+            ..Default::default()
+        })
     }
 
     /// Sums the use of each node's containers.
-    pub(super) async fn node_usage(&self) -> Vec<v1::NodeUsage> {
+    pub(super) async fn node_usage(&self) -> Vec<wire::NodeUsage> {
         let measured = self.container_usage().await.into_iter();
-        let sums = measured.map(|(node, all)| v1::NodeUsage {
+        let sums = measured.map(|(node, all)| wire::NodeUsage {
             node: node.to_bytes(),
             cpu_percent: all.iter().map(|usage| usage.cpu_percent).sum(),
             memory: all

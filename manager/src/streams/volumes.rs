@@ -6,11 +6,10 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
-use skep_proto::message;
 use skep_proto::spec::{MountSource, TaskSpec};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v2::node_images_client::NodeImagesClient;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::node_images_client::NodeImagesClient;
 use tonic::Status;
 
 use super::{Relay, tasks};
@@ -105,9 +104,10 @@ impl Relay {
         digest: Digest,
     ) -> Option<Vec<String>> {
         let mut client = NodeImagesClient::new(self.channel(state.node(node)?).await.ok()?);
-        let request = message!(v2::ListImageVolumesRequest {
-            digest: digest.to_string()
-        });
+        let request = wire::ListImageVolumesRequest {
+            digest: digest.to_string(),
+            ..Default::default()
+        };
         Some(
             client
                 .list_image_volumes(request)
@@ -118,18 +118,22 @@ impl Relay {
         )
     }
 
-    async fn mounts(&self, state: &State, task: &Task) -> Result<Vec<v1::ContainerMount>, String> {
+    async fn mounts(
+        &self,
+        state: &State,
+        task: &Task,
+    ) -> Result<Vec<wire::ContainerMount>, String> {
         let mut node = self.reach(state, task).await?;
         let reference = task.id.to_string();
         let response = node
             .client
-            .inspect(v1::InspectContainerRequest { reference });
+            .inspect(wire::InspectContainerRequest { reference });
         let response = response.await.map_err(|it| it.message().to_owned())?;
         Ok(response.into_inner().container.unwrap_or_default().mounts)
     }
 }
 
-fn anonymous(spec: &TaskSpec, mounts: Vec<v1::ContainerMount>) -> Vec<String> {
+fn anonymous(spec: &TaskSpec, mounts: Vec<wire::ContainerMount>) -> Vec<String> {
     let named = |name: &String| {
         let mut sources = spec.container.mounts.iter().map(|it| &it.source);
         sources.any(|it| matches!(it, MountSource::Volume(it) if it.name.as_ref() == Some(name)))

@@ -2,7 +2,7 @@
 
 use skep_proto::ids::RequestId;
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::v2::{ReleaseMember, ReleasePhase};
+use skep_proto::wire::{ReleaseMember, ReleasePhase};
 
 use crate::record::stacks::{read_member, write_phase};
 use crate::stacks::requests::{self, ClientStep};

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::task::Slot;
-use skep_proto::wire::v2::node_volumes_client::NodeVolumesClient;
-use skep_proto::wire::{self, v2};
-use skep_proto::{message, validate};
+use skep_proto::validate;
+use skep_proto::wire;
+use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -79,10 +79,11 @@ impl VolumeCalls {
         }
         drop(state);
 
-        let message = message!(v2::SetCopyAsideRequest {
+        let message = wire::SetCopyAsideRequest {
             name: name.to_owned(),
             new_name: new_name.to_owned(),
-        });
+            ..Default::default()
+        };
         let response = self.client(node).await?.set_copy_aside(message).await?;
         Ok(Output::SetAside(response.get_ref().renamed))
     }
@@ -142,7 +143,7 @@ pub fn inspect_request(
     state: &State,
     node: NodeId,
     names: Vec<String>,
-) -> v2::InspectCopiesRequest {
+) -> wire::InspectCopiesRequest {
     let outdated = names.iter().filter(|name| {
         state.volume(name).is_some_and(|volume| {
             let copy = volume.copies.get(&node);
@@ -154,17 +155,18 @@ pub fn inspect_request(
         .iter()
         .flat_map(|name| current_for(state, node, name))
         .collect();
-    message!(v2::InspectCopiesRequest {
+    wire::InspectCopiesRequest {
         names,
         outdated,
         current,
         index: state.applied(),
         node: wire::WireId::to_bytes(node),
-    })
+        ..Default::default()
+    }
 }
 
 /// Returns the slots for which a node's copy is current.
-fn current_for(state: &State, node: NodeId, name: &str) -> Vec<v2::CurrentCopy> {
+fn current_for(state: &State, node: NodeId, name: &str) -> Vec<wire::CurrentCopy> {
     // Restored records may be older than what the node has noted.
     let volume = state
         .volume(name)
@@ -178,18 +180,19 @@ fn current_for(state: &State, node: NodeId, name: &str) -> Vec<v2::CurrentCopy> 
         users.filter(|(user, binding)| volume.lacks_note(state, user, binding))
     });
     let slots = users.filter_map(|(user, binding)| match user.slot {
-        Slot::Replica(slot) => Some(message!(v2::CurrentCopy {
+        Slot::Replica(slot) => Some(wire::CurrentCopy {
             name: name.to_owned(),
             service: user.service.to_string(),
             slot,
             index: binding.generation,
-        })),
+            ..Default::default()
+        }),
         Slot::Node(_) => None,
     });
     slots.collect()
 }
 
-fn report(details: v2::CopyDetails) -> CopyReport {
+fn report(details: wire::CopyDetails) -> CopyReport {
     let uses = details.uses.iter().map(|used| {
         (
             VolumeUser::new(&used.service, Slot::Replica(used.slot)),

@@ -12,7 +12,6 @@ use crate::state::{State, VolumeOperation, VolumeUser};
 
 /// The arguments of `volume use`.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Choice {
     /// The volume.
     pub name: String,

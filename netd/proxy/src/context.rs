@@ -16,7 +16,6 @@ pub(crate) const BUFFER_BYTES: u32 = 64 << 10;
 
 /// The limits of a proxy, and how it reaches tasks.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// The interface that leads to the tasks. Other hosts may have the same addresses.
     pub device: Option<String>,

@@ -8,9 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use prost::Message;
-use skep_proto::message;
 use skep_proto::route::{self, Route};
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UnixStream};
 use tokio::sync::Semaphore;
@@ -82,11 +81,14 @@ impl Proxy {
     }
 
     /// Carries out a command. A task that is neither in the table nor reported as busy gets no more requests.
-    pub async fn execute(&mut self, command: v2::ProxyCommand) -> v2::ProxyStatus {
+    pub async fn execute(&mut self, command: wire::ProxyCommand) -> wire::ProxyStatus {
         if let Some(query) = &command.access_log {
             self.collect_log();
             let page = self.access_log.as_ref().map(|log| log_page(log, query));
-            return message!(v2::ProxyStatus { access_log: page });
+            return wire::ProxyStatus {
+                access_log: page,
+                ..Default::default()
+            };
         }
         if command.stop {
             self.stop().await;
@@ -103,7 +105,7 @@ impl Proxy {
             }
         }
         self.retired.retain(|it| it.is_busy());
-        let mut status = message!(v2::ProxyStatus {
+        let mut status = wire::ProxyStatus {
             version: self.version,
             busy: self
                 .retired
@@ -116,7 +118,8 @@ impl Proxy {
             failures: self.failures(),
             ports: self.ports.clone(),
             release: skep_proto::version::full().to_owned(),
-        });
+            ..Default::default()
+        };
         if command.probe {
             status.unconnected = self.probe();
         }
@@ -162,26 +165,27 @@ impl Proxy {
         services.into_iter().cloned().collect()
     }
 
-    fn failures(&self) -> BTreeMap<String, v2::RouteFailure> {
+    fn failures(&self) -> BTreeMap<String, wire::RouteFailure> {
         let failures = self.entries.iter().filter_map(|(url, entry)| {
             for backend in entry.balancer.awaited() {
                 crate::abandoned::report(&backend, &entry.metrics);
             }
             let failure = entry.metrics.last_failure()?;
-            let failure = message!(v2::RouteFailure {
+            let failure = wire::RouteFailure {
                 status: failure.status.as_u16().into(),
                 age_seconds: failure.at.elapsed().as_secs(),
                 cause: failure.cause,
-            });
+                ..Default::default()
+            };
             Some((url.clone(), failure))
         });
         failures.take(MAX_FAILURES).collect()
     }
 
     /// Reports on tasks, each of which may have several ports.
-    fn samples(&self, tasks: &[String], probes: bool) -> BTreeMap<String, v2::ResponseSample> {
+    fn samples(&self, tasks: &[String], probes: bool) -> BTreeMap<String, wire::ResponseSample> {
         let tasks = BTreeSet::from_iter(tasks);
-        let mut samples: BTreeMap<String, v2::ResponseSample> = BTreeMap::new();
+        let mut samples: BTreeMap<String, wire::ResponseSample> = BTreeMap::new();
         for (endpoint, backend) in &self.backends {
             if !tasks.contains(&endpoint.task) || backend.is_fallback.load(Relaxed) {
                 continue;
@@ -212,7 +216,7 @@ impl Proxy {
         samples
     }
 
-    fn apply(&mut self, change: v2::ProxyTable) {
+    fn apply(&mut self, change: wire::ProxyTable) {
         let mut table = Table {
             challenges: change.challenges,
             trusted: ranges(&change.trusted_proxies),
@@ -282,7 +286,7 @@ impl Proxy {
     fn entry(
         &mut self,
         url: &str,
-        mut new: v2::ProxyRoute,
+        mut new: wire::ProxyRoute,
         old: Option<&Arc<Entry>>,
     ) -> Option<Entry> {
         // A route with an option of a later release answers 503, so that a wider route does not get its requests.
@@ -344,7 +348,7 @@ impl Proxy {
         })
     }
 
-    fn targets(&mut self, backends: Vec<v2::ProxyBackend>, strip: bool) -> Vec<Target> {
+    fn targets(&mut self, backends: Vec<wire::ProxyBackend>, strip: bool) -> Vec<Target> {
         // A task's former ports follow its own.
         let mut own: Option<Arc<Backend>> = None;
         let targets = backends.into_iter().filter_map(|it| {
@@ -396,7 +400,7 @@ impl Proxy {
         self.accepting.shutdown().await;
         self.unstarted = None;
         self.ports.clear();
-        self.apply(v2::ProxyTable::default());
+        self.apply(wire::ProxyTable::default());
     }
 
     pub(crate) fn is_stopped(&self) -> bool {
@@ -426,36 +430,36 @@ fn ranges(texts: &[String]) -> Vec<ipnet::IpNet> {
         .collect()
 }
 
-fn log_page(log: &AccessLog, query: &v2::AccessLogQuery) -> v2::AccessLogPage {
+fn log_page(log: &AccessLog, query: &wire::AccessLogQuery) -> wire::AccessLogPage {
     let tail = query.tail.map(|tail| tail as usize);
     let page = log.read(query.from, &query.host, tail, query.limit as usize);
-    let entries = page.records.iter().map(|record| {
-        message!(v2::AccessLogEntry {
-            time_ms: wire::millis(record.since_epoch),
-            client: record
-                .client
-                .map(|client| client.to_string())
-                .unwrap_or_default(),
-            method: record.escaped(Text::Method),
-            host: record.escaped(Text::Host),
-            target: record.escaped(Text::Target),
-            protocol: format!("{:?}", record.version),
-            status: record.status.into(),
-            bytes: record.bytes,
-            duration_us: record.took.as_micros().try_into().unwrap_or(u64::MAX),
-            route: record.escaped(Text::Route),
-            service: record.escaped(Text::Service),
-            task: record.escaped(Text::Task),
-            user_agent: record.escaped(Text::UserAgent),
-            cause: record.escaped(Text::Cause),
-        })
+    let entries = page.records.iter().map(|record| wire::AccessLogEntry {
+        time_ms: wire::millis(record.since_epoch),
+        client: record
+            .client
+            .map(|client| client.to_string())
+            .unwrap_or_default(),
+        method: record.escaped(Text::Method),
+        host: record.escaped(Text::Host),
+        target: record.escaped(Text::Target),
+        protocol: format!("{:?}", record.version),
+        status: record.status.into(),
+        bytes: record.bytes,
+        duration_us: record.took.as_micros().try_into().unwrap_or(u64::MAX),
+        route: record.escaped(Text::Route),
+        service: record.escaped(Text::Service),
+        task: record.escaped(Text::Task),
+        user_agent: record.escaped(Text::UserAgent),
+        cause: record.escaped(Text::Cause),
+        ..Default::default()
     });
-    message!(v2::AccessLogPage {
+    wire::AccessLogPage {
         entries: entries.collect(),
         next: page.next,
         end: page.end,
         lost: page.lost,
-    })
+        ..Default::default()
+    }
 }
 
 /// Sends a command to the proxy that listens on `socket`. Returns `None` if none does.
@@ -464,8 +468,8 @@ fn log_page(log: &AccessLog, query: &v2::AccessLogQuery) -> v2::AccessLogPage {
 /// Fails if the proxy does not respond.
 pub async fn call(
     socket: &Path,
-    command: &v2::ProxyCommand,
-) -> io::Result<Option<v2::ProxyStatus>> {
+    command: &wire::ProxyCommand,
+) -> io::Result<Option<wire::ProxyStatus>> {
     let mut stream = match UnixStream::connect(socket).await {
         Err(error)
             if matches!(

@@ -18,7 +18,6 @@ type Labels = BTreeMap<String, String>;
 /// | A part of a name is | text, optionally with `^` and `$` | a regular expression |
 /// | A container prune removes the exited containers of tasks | no | yes |
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Dialect {
     /// The rules of the `skep` command.
     Skep,

@@ -12,7 +12,7 @@
 //! let services = client.list_services(Default::default()).await?.services;
 //! println!("{} services", services.len());
 //!
-//! let request = v1::RemoveServiceRequest {
+//! let request = wire::RemoveServiceRequest {
 //!     reference: "web".to_owned(),
 //!     ..Default::default()
 //! };

@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use skep_proto::wire::successor::Warnings;
+use skep_proto::wire::Warnings;
 use tonic::Response;
 
 /// Who serves a method.

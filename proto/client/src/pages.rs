@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
 use skep_proto::limits::{SERVICE_PAGE, TASK_PAGE};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::client::{Call, Client};
 use crate::error::RpcError;
@@ -24,7 +24,7 @@ pub trait Page: Message + Default + 'static {
     fn next_token(&self) -> &[u8];
 }
 
-impl PagedRequest for v1::ListServicesRequest {
+impl PagedRequest for wire::ListServicesRequest {
     fn select_page(&mut self, token: Option<Vec<u8>>) {
         self.page_size = u32::try_from(SERVICE_PAGE.max).unwrap_or(u32::MAX);
         if let Some(token) = token {
@@ -33,13 +33,13 @@ impl PagedRequest for v1::ListServicesRequest {
     }
 }
 
-impl Page for v1::ListServicesAnswer {
+impl Page for wire::ListServicesAnswer {
     fn next_token(&self) -> &[u8] {
         &self.next_page_token
     }
 }
 
-impl PagedRequest for v1::ListTasksRequest {
+impl PagedRequest for wire::ListTasksRequest {
     fn select_page(&mut self, token: Option<Vec<u8>>) {
         self.page_size = u32::try_from(TASK_PAGE.max).unwrap_or(u32::MAX);
         if let Some(token) = token {
@@ -48,7 +48,7 @@ impl PagedRequest for v1::ListTasksRequest {
     }
 }
 
-impl Page for v1::ListTasksAnswer {
+impl Page for wire::ListTasksAnswer {
     fn next_token(&self) -> &[u8] {
         &self.next_page_token
     }
@@ -79,10 +79,13 @@ impl Client {
     }
 
     /// Reads all pages of a service list.
-    pub fn list_services(&self, request: v1::ListServicesRequest) -> Call<v1::ListServicesAnswer> {
+    pub fn list_services(
+        &self,
+        request: wire::ListServicesRequest,
+    ) -> Call<wire::ListServicesAnswer> {
         let mut pages = self.pages(rpc::LIST_SERVICES, request);
         Box::pin(async move {
-            let mut all = v1::ListServicesAnswer::default();
+            let mut all = wire::ListServicesAnswer::default();
             while let Some(page) = pages.try_next().await? {
                 all.services.extend(page.services);
             }
@@ -92,10 +95,10 @@ impl Client {
 
     /// Reads all pages of a task list. The specs are in `specs`, except from an older manager, which sends one page with
     /// a spec in each task.
-    pub fn list_tasks(&self, request: v1::ListTasksRequest) -> Call<v1::ListTasksAnswer> {
+    pub fn list_tasks(&self, request: wire::ListTasksRequest) -> Call<wire::ListTasksAnswer> {
         let mut pages = self.pages(rpc::LIST_TASKS, request);
         Box::pin(async move {
-            let mut all = v1::ListTasksAnswer::default();
+            let mut all = wire::ListTasksAnswer::default();
             // Each page repeats the specs of its tasks.
             let mut specs = BTreeMap::new();
             while let Some(page) = pages.try_next().await? {

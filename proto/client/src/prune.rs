@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use skep_proto::network::Network;
 use skep_proto::volume_plugin::LOCAL;
-use skep_proto::wire::{self, successor, v1};
+use skep_proto::wire;
 use tonic::Code;
 
 use crate::{Client, Dialect, Filters, RpcError, rpc};
 
 /// What a prune selects.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct PruneOptions {
     /// Its keys `label` and `label!` count.
     pub filters: Filters,
@@ -44,7 +43,6 @@ impl PruneOptions {
 /// A prune has not removed all that it should.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot remove {count} of the {objects}")]
-#[non_exhaustive]
 pub struct PruneError {
     /// The first failure.
     #[source]
@@ -55,7 +53,6 @@ pub struct PruneError {
 
 /// What became of one object.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Removal {
     /// The ID of a container, or the name of a network or a volume.
     pub name: String,
@@ -113,7 +110,7 @@ impl Prune {
             response => response?.containers,
         };
         containers.retain(|container| {
-            let is_exited = container.state() == v1::ContainerState::Exited;
+            let is_exited = container.state() == wire::ContainerState::Exited;
             let is_stopped = skep_docker::is_prunable(container)
                 || (is_exited && options.filters.dialect == Dialect::Docker);
             is_stopped && options.selects(container.created_ms, &container.labels)
@@ -147,7 +144,7 @@ impl Prune {
         let volumes = listed
             .volumes
             .into_iter()
-            .map(successor::Volume::without_driver_labels);
+            .map(wire::Volume::without_driver_labels);
         let unused = volumes.filter(|volume| {
             // As in Docker, a volume that mounts a file system or belongs to a plugin stays: other nodes may use its data.
             let is_plain = volume.driver == LOCAL && volume.options.is_empty();
@@ -231,14 +228,14 @@ impl Candidate {
     async fn remove(&self, client: &Client) -> Result<(), RpcError> {
         match &self.kind {
             Kind::Container => {
-                let request = v1::RemoveContainerRequest {
+                let request = wire::RemoveContainerRequest {
                     reference: self.name.clone(),
                     ..Default::default()
                 };
                 client.call(rpc::REMOVE_CONTAINER, &request).await.map(drop)
             }
             Kind::Network { id, is_bridge } => {
-                let request = v1::RemoveNetworkRequest {
+                let request = wire::RemoveNetworkRequest {
                     reference: id.clone(),
                     ..Default::default()
                 };
@@ -249,7 +246,7 @@ impl Candidate {
                 }
             }
             Kind::Volume => {
-                let request = v1::RemoveVolumeRequest {
+                let request = wire::RemoveVolumeRequest {
                     name: self.name.clone(),
                 };
                 client.call(rpc::REMOVE_VOLUME, &request).await.map(drop)
@@ -267,7 +264,7 @@ impl Candidate {
 
         // A daemon gives this code to a volume that is in use or being moved, but also to an I/O error. After such an error
         // the volume may be unknown, although its files remain.
-        let request = v1::GetVolumeRequest {
+        let request = wire::GetVolumeRequest {
             name: self.name.clone(),
         };
         let volume = client.call(rpc::GET_VOLUME, &request).await;
@@ -275,11 +272,11 @@ impl Candidate {
     }
 }
 
-async fn stored(client: &Client, is_needed: bool) -> Result<v1::StoredAnswer, RpcError> {
+async fn stored(client: &Client, is_needed: bool) -> Result<wire::StoredAnswer, RpcError> {
     if is_needed {
         client.query(rpc::STORED).await
     } else {
-        Ok(v1::StoredAnswer::default())
+        Ok(wire::StoredAnswer::default())
     }
 }
 
@@ -301,14 +298,14 @@ async fn unused_bridges(client: &Client) -> Result<Vec<Network>, RpcError> {
 async fn unused_overlays(client: &Client) -> Result<Vec<Network>, RpcError> {
     // A remote client gets no status, and always reaches a manager.
     if let Ok(status) = client.query(rpc::STATUS).await
-        && (status.state() != v1::LocalState::Active || status.role() != v1::Role::Manager)
+        && (status.state() != wire::LocalState::Active || status.role() != wire::Role::Manager)
     {
         return Ok(Vec::new());
     }
     unused_networks(client.query(rpc::LIST_NETWORKS).await?.networks)
 }
 
-fn unused_networks(entries: Vec<v1::NetworkEntry>) -> Result<Vec<Network>, RpcError> {
+fn unused_networks(entries: Vec<wire::NetworkEntry>) -> Result<Vec<Network>, RpcError> {
     let mut unused = Vec::new();
     for entry in entries {
         let network: Network = wire::message(entry.network, "network")?;
@@ -332,8 +329,8 @@ mod tests {
     }
 
     /// In the form of an older daemon, without a driver.
-    fn volume(name: &str) -> v1::Volume {
-        v1::Volume {
+    fn volume(name: &str) -> wire::Volume {
+        wire::Volume {
             name: name.to_owned(),
             anonymous: true,
             ..Default::default()
@@ -342,7 +339,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_prune_goes_on_after_a_failure_and_then_fails() {
-        let used = v1::Volume {
+        let used = wire::Volume {
             users: vec!["web.1".to_owned()],
             ..volume("a")
         };
@@ -356,7 +353,7 @@ mod tests {
             (vec![failed(Code::Internal)], "b", Some(1)),
             (vec![failed(Code::Unavailable)], "", Some(2)),
         ] {
-            let listed = ok(&v1::ListVolumesAnswer {
+            let listed = ok(&wire::ListVolumesAnswer {
                 volumes: vec![volume("a"), volume("b")],
             });
             let (client, _) = scripted([listed].into_iter().chain(replies).chain([ok(&())]));
@@ -376,11 +373,11 @@ mod tests {
 
     #[tokio::test]
     async fn only_docker_prunes_the_containers_of_tasks() {
-        let task = v1::ContainerEntry {
-            state: v1::ContainerState::Exited.into(),
+        let task = wire::ContainerEntry {
+            state: wire::ContainerState::Exited.into(),
             ..Default::default()
         };
-        let listed = v1::ListContainersAnswer {
+        let listed = wire::ListContainersAnswer {
             containers: vec![task],
         };
         for (dialect, count) in [(Dialect::Skep, 0), (Dialect::Docker, 1)] {

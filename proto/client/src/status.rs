@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tokio::time::timeout;
 use tonic::Code;
 
@@ -18,9 +17,12 @@ const LOCAL_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 impl Client {
     /// Fetches the cluster's problems from the leader. If there is none, fetches what the connected manager knows.
-    pub fn cluster_status(&self, service_statuses: bool) -> Call<v2::GetStatusResponse> {
+    pub fn cluster_status(&self, service_statuses: bool) -> Call<wire::GetStatusResponse> {
         let client = self.clone();
-        let request = message!(v2::GetStatusRequest { service_statuses });
+        let request = wire::GetStatusRequest {
+            service_statuses,
+            ..Default::default()
+        };
         Box::pin(async move {
             match timeout(LEADER_WAIT, client.call(rpc::GET_CLUSTER_STATUS, &request)).await {
                 Ok(Err(error)) if error.code == Code::Unavailable => {}

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
-use skep_proto::wire::successor::{self, Warnings};
-use skep_proto::wire::v1;
+use skep_proto::wire;
+use skep_proto::wire::{self, Warnings};
 use tonic::{Code, Response, Status};
 
 use crate::method::Route;
@@ -122,7 +122,7 @@ fn every_method_is_declared_as_in_the_schema() {
 #[tokio::test]
 async fn a_retry_keeps_the_request_id_and_the_next_command_gets_another() {
     let (client, script) = scripted([failed(Code::Unavailable), ok(&()), ok(&()), ok(&())]);
-    let mut request = v1::RemoveServiceRequest {
+    let mut request = wire::RemoveServiceRequest {
         reference: "web".to_owned(),
         ..Default::default()
     };
@@ -131,7 +131,7 @@ async fn a_retry_keeps_the_request_id_and_the_next_command_gets_another() {
     request.request = request_id();
     client.call(rpc::REMOVE_SERVICE, &request).await.unwrap();
 
-    let sent = script.requests::<v1::RemoveServiceRequest>();
+    let sent = script.requests::<wire::RemoveServiceRequest>();
     assert_eq!(sent[0].request.len(), 16);
     assert_eq!(sent[0].reference, "web");
     assert_eq!(sent[1], sent[0]);
@@ -155,7 +155,7 @@ async fn refusals_node_calls_and_single_attempts_are_not_repeated() {
 #[tokio::test]
 async fn a_list_continues_at_its_page_after_an_election() {
     let page = |token: &[u8]| {
-        ok(&v1::ListTasksAnswer {
+        ok(&wire::ListTasksAnswer {
             tasks: vec![Default::default()],
             specs: vec![Default::default()],
             next_page_token: token.to_vec(),
@@ -166,7 +166,7 @@ async fn a_list_continues_at_its_page_after_an_election() {
     let all = client.list_tasks(Default::default()).await.unwrap();
 
     assert_eq!((all.tasks.len(), all.specs.len()), (2, 1));
-    let sent = script.requests::<v1::ListTasksRequest>();
+    let sent = script.requests::<wire::ListTasksRequest>();
     assert!(sent.iter().all(|request| request.page_size > 0));
     let tokens = Vec::from_iter(sent.into_iter().map(|request| request.page_token));
     assert_eq!(tokens, [vec![], vec![7], vec![7]]);
@@ -174,7 +174,7 @@ async fn a_list_continues_at_its_page_after_an_election() {
 
 #[tokio::test]
 async fn the_warnings_and_refusals_of_an_older_daemon_are_read() {
-    let warned = successor::TagImageAnswer::default().with_warnings(vec!["damaged".to_owned()]);
+    let warned = wire::TagImageAnswer::default().with_warnings(vec!["damaged".to_owned()]);
     let (client, _) = scripted([
         Ok(warned.map(|_| Bytes::new())),
         Err(Status::unimplemented("")),

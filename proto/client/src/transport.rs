@@ -86,7 +86,6 @@ fn cluster_command(path: &str) -> Option<&'static str> {
 
 /// One connection, with the credentials for each kind of call.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Channels {
     /// For the calls that any manager serves.
     pub cluster: AuthTransport,

@@ -1,6 +1,6 @@
 //! Converts Docker's size limit for the build cache into the age that skep prunes by.
 
-use skep_proto::wire::v1::BuildCacheEntry;
+use skep_proto::wire::BuildCacheEntry;
 
 /// Returns the time before which the cache must be removed so that at most `keep` bytes remain. Layers that belong to an
 /// image do not count.

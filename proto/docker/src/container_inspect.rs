@@ -13,7 +13,7 @@ use skep_proto::spec::host::address_text;
 use skep_proto::spec::{MountSource, PortSpec, Seccomp, Swap, TaskSpec, profiles};
 use skep_proto::standalone::{BRIDGE, StandaloneOptions};
 use skep_proto::time::WallTime;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::container::{device, health, signal, ulimit};
 use crate::isolation;
@@ -30,7 +30,7 @@ const INIT: &str = "/dev/skep-init";
 ///
 /// # Errors
 /// Fails if the response is malformed.
-pub fn running(response: &v1::InspectContainerAnswer) -> anyhow::Result<Value> {
+pub fn running(response: &wire::InspectContainerAnswer) -> anyhow::Result<Value> {
     let entry = response.container.as_ref();
     let it = entry.context("the response has no container")?;
     let spec = response.spec.clone().map(TaskSpec::try_from).transpose()?;
@@ -123,15 +123,15 @@ fn add_endpoints(shown: &mut model::Container, options: &StandaloneOptions) {
 ///
 /// # Errors
 /// Fails if the entry is malformed.
-pub fn published_ports(it: &v1::ContainerEntry) -> anyhow::Result<Vec<PortSpec>> {
-    let of_task = it.ports.iter().map(|port| v1::PortSpec {
+pub fn published_ports(it: &wire::ContainerEntry) -> anyhow::Result<Vec<PortSpec>> {
+    let of_task = it.ports.iter().map(|port| wire::PortSpec {
         protocol: port.protocol,
         target: port.target,
         published: Some(port.published),
         mode: port.mode,
         address: None,
     });
-    let ports: Vec<v1::PortSpec> = match &it.standalone {
+    let ports: Vec<wire::PortSpec> = match &it.standalone {
         Some(state) => state.ports.clone(),
         None => of_task.collect(),
     };
@@ -145,8 +145,8 @@ pub fn host_endpoint(port: &PortSpec) -> SocketAddr {
 }
 
 /// Whether `container prune` removes it. A task's container goes with its task.
-pub fn is_prunable(it: &v1::ContainerEntry) -> bool {
-    use v1::ContainerState::{Created, Exited};
+pub fn is_prunable(it: &wire::ContainerEntry) -> bool {
+    use wire::ContainerState::{Created, Exited};
     it.standalone.is_some() && matches!(it.state(), Created | Exited)
 }
 
@@ -157,9 +157,9 @@ fn at(millis: u64) -> String {
     }
 }
 
-fn state(it: &v1::ContainerEntry, oom_killed: bool) -> model::State {
-    use v1::ContainerState::{Paused, Restarting, Running};
-    let run = |run: &v1::HealthRun| model::HealthRun {
+fn state(it: &wire::ContainerEntry, oom_killed: bool) -> model::State {
+    use wire::ContainerState::{Paused, Restarting, Running};
+    let run = |run: &wire::HealthRun| model::HealthRun {
         start: at(run.began_ms),
         end: at(run.ended_ms),
         exit_code: run.code.unwrap_or(-1),
@@ -186,22 +186,22 @@ fn state(it: &v1::ContainerEntry, oom_killed: bool) -> model::State {
 }
 
 /// Returns Docker's name for a container state.
-pub fn state_name(state: v1::ContainerState) -> &'static str {
+pub fn state_name(state: wire::ContainerState) -> &'static str {
     match state {
-        v1::ContainerState::Running => "running",
-        v1::ContainerState::Paused => "paused",
-        v1::ContainerState::Exited => "exited",
-        v1::ContainerState::Restarting => "restarting",
-        v1::ContainerState::Created | v1::ContainerState::Unspecified => "created",
+        wire::ContainerState::Running => "running",
+        wire::ContainerState::Paused => "paused",
+        wire::ContainerState::Exited => "exited",
+        wire::ContainerState::Restarting => "restarting",
+        wire::ContainerState::Created | wire::ContainerState::Unspecified => "created",
     }
 }
 
 /// Returns Docker's name for a health status.
-pub fn condition(health: &v1::ContainerHealth) -> &'static str {
+pub fn condition(health: &wire::ContainerHealth) -> &'static str {
     match health.condition() {
-        v1::HealthCondition::Healthy => "healthy",
-        v1::HealthCondition::Unhealthy => "unhealthy",
-        v1::HealthCondition::Starting | v1::HealthCondition::Unspecified => "starting",
+        wire::HealthCondition::Healthy => "healthy",
+        wire::HealthCondition::Unhealthy => "unhealthy",
+        wire::HealthCondition::Starting | wire::HealthCondition::Unspecified => "starting",
     }
 }
 
@@ -217,7 +217,7 @@ fn plugin_at<'a>(spec: &'a TaskSpec, target: &str) -> Option<&'a str> {
     }
 }
 
-fn mount(mount: &v1::ContainerMount, spec: Option<&TaskSpec>) -> model::MountPoint {
+fn mount(mount: &wire::ContainerMount, spec: Option<&TaskSpec>) -> model::MountPoint {
     let plugin = spec.and_then(|it| plugin_at(it, &mount.target));
     model::MountPoint {
         kind: match (mount.volume.as_str(), mount.source.as_str()) {
@@ -257,7 +257,7 @@ fn bindings(ports: &[PortSpec], range_ends: &BTreeMap<usize, u16>) -> PortMap {
     shown
 }
 
-fn network(it: &v1::ContainerNetwork) -> anyhow::Result<(String, model::EndpointSettings)> {
+fn network(it: &wire::ContainerNetwork) -> anyhow::Result<(String, model::EndpointSettings)> {
     let settings = model::EndpointSettings {
         network: Some(wire::id::<NetworkId>(&it.id, "network")?.to_string()),
         aliases: Some(it.aliases.clone()),
@@ -267,7 +267,7 @@ fn network(it: &v1::ContainerNetwork) -> anyhow::Result<(String, model::Endpoint
     Ok((it.name.clone(), settings))
 }
 
-fn address(it: &v1::ContainerNetwork) -> model::EndpointAddress {
+fn address(it: &wire::ContainerNetwork) -> model::EndpointAddress {
     model::EndpointAddress {
         ip: Some(it.address.clone()),
         prefix: Some(it.prefix),
@@ -296,8 +296,8 @@ fn program<'a>(command: &'a [String], spec: Option<&TaskSpec>) -> (&'a [String],
 }
 
 fn config(
-    it: &v1::ContainerEntry,
-    response: &v1::InspectContainerAnswer,
+    it: &wire::ContainerEntry,
+    response: &wire::InspectContainerAnswer,
     spec: Option<&TaskSpec>,
 ) -> model::Config {
     let (entrypoint, args) = program(&it.command, spec);
@@ -322,7 +322,7 @@ fn config(
     }
 }
 
-fn host(it: &v1::ContainerEntry, spec: Option<&TaskSpec>, ports: PortMap) -> model::HostConfig {
+fn host(it: &wire::ContainerEntry, spec: Option<&TaskSpec>, ports: PortMap) -> model::HostConfig {
     let binds = it.mounts.iter().filter(|mount| !mount.source.is_empty());
     let binds = binds.map(|mount| {
         let from = match mount.volume.as_str() {

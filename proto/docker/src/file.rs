@@ -3,13 +3,13 @@
 use data_encoding::BASE64;
 use serde_json::Value;
 use skep_proto::file::File;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::model::{self, to_json};
 use crate::values::rfc3339;
 
 /// Converts a secret or config, with the content that its entry has.
-pub fn file(file: &File, entry: &v1::FileEntry) -> Value {
+pub fn file(file: &File, entry: &wire::FileEntry) -> Value {
     to_json(&model::File {
         id: file.id.to_string(),
         version: file.version.into(),

@@ -31,12 +31,10 @@ pub type Empty = BTreeMap<String, Value>;
 
 /// A field that responses have with its zero value, and that a request may not set.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Unsupported<T>(T);
 
 /// A command. In a request, a string stands for a list of one word.
 #[derive(Clone, Debug, Default, Serialize)]
-#[non_exhaustive]
 pub struct Words(pub Vec<String>);
 
 /// Converts a model to JSON.
@@ -167,7 +165,6 @@ macro_rules! responses {
     })*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, Default, ::serde::Serialize)]
-        #[non_exhaustive]
         pub struct $name {
             $(
                 $(#[$note])*

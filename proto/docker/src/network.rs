@@ -7,7 +7,7 @@ use serde_json::Value;
 use skep_proto::engine_api::AUX_ADDRESS_LABELS;
 use skep_proto::network::{ENCRYPTED_OPTION, MTU_OPTION, Network, Predefined};
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::model::{self, Table, to_json};
 use crate::values::rfc3339;
@@ -51,7 +51,7 @@ pub fn network_as_written(network: &Network, shown: &mut Value) {
 ///
 /// # Errors
 /// Fails if the entry is malformed.
-pub fn network(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
+pub fn network(entry: &wire::NetworkEntry) -> anyhow::Result<Value> {
     let message = entry.network.clone();
     let it = Network::try_from(message.context("the response has no network")?)?;
     Ok(network_of(&it))

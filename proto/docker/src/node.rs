@@ -3,7 +3,7 @@
 use anyhow::Context;
 use serde_json::Value;
 use skep_proto::node::Node;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::model::{self, given, to_json};
 use crate::service::generic;
@@ -13,7 +13,7 @@ use crate::values::rfc3339;
 ///
 /// # Errors
 /// Fails if the entry is malformed.
-pub fn node(entry: &v1::NodeEntry) -> anyhow::Result<Value> {
+pub fn node(entry: &wire::NodeEntry) -> anyhow::Result<Value> {
     let it = Node::try_from(entry.node.clone().context("the response has no node")?)?;
     let manager = it.manager.map(|manager| model::ManagerStatus {
         leader: entry.leader,

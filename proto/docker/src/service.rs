@@ -8,7 +8,7 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{
     Mode, PortSpec, Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
 };
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::container::container;
 use crate::model::{self, Empty, to_json};
@@ -19,7 +19,7 @@ use crate::values::{nanoseconds, rfc3339, texts};
 ///
 /// # Errors
 /// Fails if the entry is malformed.
-pub fn service(entry: &v1::ServiceEntry) -> anyhow::Result<Value> {
+pub fn service(entry: &wire::ServiceEntry) -> anyhow::Result<Value> {
     let message = entry.service.clone();
     let it = Service::try_from(message.context("the response has no service")?)?;
     let mut shown = model::Service::from(&it);

@@ -4,7 +4,7 @@ use anyhow::Context;
 use serde_json::Value;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::model::{self, to_json};
 use crate::service::task_spec;
@@ -14,7 +14,7 @@ use crate::values::rfc3339;
 ///
 /// # Errors
 /// Fails if the entry is malformed.
-pub fn task(entry: &v1::TaskEntry) -> anyhow::Result<Value> {
+pub fn task(entry: &wire::TaskEntry) -> anyhow::Result<Value> {
     let it = Task::try_from(entry.task.clone().context("the response has no task")?)?;
     let spec = entry.spec.clone().map(TaskSpec::try_from).transpose()?;
     let mut shown = task_of(&it);

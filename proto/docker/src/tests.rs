@@ -5,9 +5,9 @@ use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec};
 
 use super::*;
 use skep_proto::template::Template;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 
-fn entry() -> v1::ServiceEntry {
+fn entry() -> wire::ServiceEntry {
     let mut container = ContainerSpec::new("nginx:1.25");
     container.args = vec!["-g".into(), "daemon off;".into()];
     let spec = ServiceSpec {
@@ -15,16 +15,16 @@ fn entry() -> v1::ServiceEntry {
         labels: BTreeMap::from([("tier".to_owned(), "front".to_owned())]),
         ..ServiceSpec::new("web", TaskSpec::new(container))
     };
-    let service = v1::Service {
+    let service = wire::Service {
         id: ServiceId::new(7).to_bytes(),
-        spec: Some(v1::ServiceSpec::from(&spec)),
-        vips: vec![v1::NetworkAddress {
+        spec: Some(wire::ServiceSpec::from(&spec)),
+        vips: vec![wire::NetworkAddress {
             network: NetworkId::new(9).to_bytes(),
             address: vec![10, 0, 0, 2],
         }],
         ..Default::default()
     };
-    v1::ServiceEntry {
+    wire::ServiceEntry {
         service: Some(service),
         running: 2,
         desired: 3,

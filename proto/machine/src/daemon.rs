@@ -65,7 +65,6 @@ pub struct DaemonArgs {
 
 /// The Docker Engine API's TCP listener.
 #[derive(clap::Args, Debug, Default, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EngineApiArgs {
     /// On a manager, serve the Docker Engine API with mutual TLS, such as at 0.0.0.0:2376 [default: off].
     #[arg(long, value_name = "ADDRESS")]

@@ -4,7 +4,6 @@
 
 pub mod address;
 pub mod api_socket;
-mod compat;
 pub mod daemon;
 pub mod listen_addr;
 pub mod probe;

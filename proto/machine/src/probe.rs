@@ -6,11 +6,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-#[doc(hidden)]
-pub use crate::compat::in_probe::*;
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_stream::wrappers::IntervalStream;
@@ -58,7 +56,7 @@ impl ProbeEndpoint {
     pub fn ask_again_and_again(
         &self,
         ProbeTiming { rate, within }: ProbeTiming,
-    ) -> impl Stream<Item = v1::Probed> {
+    ) -> impl Stream<Item = wire::Probed> {
         let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, MAX_RATE));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         let in_flight = Arc::new(Mutex::new(BTreeMap::new()));
@@ -82,7 +80,7 @@ impl ProbeEndpoint {
                     };
                     let mut all = in_flight.lock();
                     all.remove(&number);
-                    v1::Probed {
+                    wire::Probed {
                         took_ms: millis_since(&begin),
                         error,
                         oldest_pending_ms: Some(all.values().next().map_or(0, millis_since)),

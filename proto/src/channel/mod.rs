@@ -43,8 +43,6 @@ pub(crate) use token::{read_base36, write_base36};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::in_channel::*;
 use rustls::crypto::CryptoProvider;
 
 /// The metadata key in which a follower returns the leader's address, as ADDRESS:PORT.

@@ -14,9 +14,9 @@ use super::{FAILOVER_INTERVAL, Managers, connect_remote};
 use crate::channel::{Credentials, Identity, Peer, accept, root_digest, server};
 use crate::ids::{ClusterId, NodeId};
 use crate::node::Role;
-use crate::wire::v1;
-use crate::wire::v1::ca_client::CaClient;
-use crate::wire::v1::ca_server::{Ca, CaServer};
+use crate::wire;
+use crate::wire::ca_client::CaClient;
+use crate::wire::ca_server::{Ca, CaServer};
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -32,27 +32,27 @@ struct FakeManager {
 impl Ca for FakeManager {
     async fn root(
         &self,
-        _request: Request<v1::RootRequest>,
-    ) -> Result<Response<v1::RootAnswer>, Status> {
+        _request: Request<wire::RootRequest>,
+    ) -> Result<Response<wire::RootAnswer>, Status> {
         match self.cut_off {
             true => Err(Status::unavailable("no leader with a majority answered")),
-            false => Ok(Response::new(v1::RootAnswer::default())),
+            false => Ok(Response::new(wire::RootAnswer::default())),
         }
     }
 
     async fn join(
         &self,
-        _request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinAnswer>, Status> {
+        _request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinAnswer>, Status> {
         self.begun.notify_one();
         self.end.notified().await;
-        Ok(Response::new(v1::JoinAnswer::default()))
+        Ok(Response::new(wire::JoinAnswer::default()))
     }
 
     async fn renew(
         &self,
-        _request: Request<v1::RenewRequest>,
-    ) -> Result<Response<v1::RenewAnswer>, Status> {
+        _request: Request<wire::RenewRequest>,
+    ) -> Result<Response<wire::RenewAnswer>, Status> {
         Err(Status::unimplemented("nobody asks for it"))
     }
 }
@@ -102,9 +102,9 @@ async fn a_partitioned_manager_is_abandoned_and_its_calls_end() {
     let outside = connect_remote(managers, root_digest(&credentials.root)).await;
     let mut client = CaClient::new(outside.unwrap());
     let mut other = client.clone();
-    let begun = tokio::spawn(async move { other.join(v1::JoinRequest::default()).await });
+    let begun = tokio::spawn(async move { other.join(wire::JoinRequest::default()).await });
     timeout(DEADLINE, cut_off.begun.notified()).await.unwrap();
-    while let Err(status) = client.root(v1::RootRequest {}).await {
+    while let Err(status) = client.root(wire::RootRequest {}).await {
         assert!(begin.elapsed() < DEADLINE, "it is never left: {status}");
         sleep(Duration::from_millis(10)).await;
     }

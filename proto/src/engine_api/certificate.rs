@@ -14,7 +14,6 @@ use crate::token::secret_digest;
 const MAX_LIFETIME: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// A self-signed client certificate. It grants nothing until a token has its digest.
-#[non_exhaustive]
 pub struct ClientCertificate {
     /// The certificate, PEM.
     pub certificate: String,

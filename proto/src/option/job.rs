@@ -70,7 +70,6 @@ fn limit(text: &str) -> Result<Duration, String> {
 
 /// What happens when a run is due while another is active.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Overlap {
     /// The new run is skipped.
     Forbid,
@@ -82,7 +81,6 @@ pub enum Overlap {
 
 /// The options of a scheduled job. An invalid value counts as none.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct JobOptions<'a> {
     /// The cron expression.
     pub expression: &'a str,

@@ -80,7 +80,6 @@ pub fn wants_spare_image(labels: &BTreeMap<String, String>) -> bool {
 
 /// Where the tasks of a service run, relative to those of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct AffinityRule {
     /// The name of that service.
     pub service: String,
@@ -153,7 +152,6 @@ impl fmt::Display for AffinityRule {
 
 /// The placement options of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct PlacementOptions {
     /// Its own rules.
     pub affinity: Vec<AffinityRule>,

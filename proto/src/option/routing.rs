@@ -98,7 +98,6 @@ fn count(text: &str) -> Result<u64, String> {
 
 /// How the tasks behind routes are replaced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct RoutingOptions {
     /// How long a stop waits for requests.
     pub drain: Duration,

@@ -22,7 +22,6 @@ pub const VOLUME_WRITERS: ServiceOption = ServiceOption {
 
 /// How many containers may write to one copy of a service's volumes at a time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum VolumeWriters {
     /// No other task or standalone container writes to it.
     One,

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::Serialize;
 
-use crate::wire::v2;
+use crate::wire;
 
 /// A request that a proxy has handled.
 #[derive(Serialize, Debug)]
@@ -29,7 +29,7 @@ pub struct AccessRecord {
 
 impl AccessRecord {
     /// Takes an entry of the node with this host name.
-    pub fn new(node: &str, entry: v2::AccessLogEntry) -> Self {
+    pub fn new(node: &str, entry: wire::AccessLogEntry) -> Self {
         let millis = i64::try_from(entry.time_ms).unwrap_or_default();
         let time = jiff::Timestamp::from_millisecond(millis).unwrap_or_default();
         Self {

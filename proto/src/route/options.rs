@@ -44,7 +44,6 @@ const MAX_RATE_PERIOD: Duration = Duration::from_secs(24 * 3600);
 
 /// What the proxy does with the requests and responses of a route.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct RouteOptions {
     /// Changes to a request, in their order.
     pub request_headers: Vec<Header>,
@@ -90,7 +89,6 @@ pub struct RouteOptions {
 
 /// A header to set, or to remove.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Header {
     /// Its name.
     pub name: HeaderName,
@@ -100,7 +98,6 @@ pub struct Header {
 
 /// A redirect.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Redirect {
     /// A regular expression for the whole URL. Without it, all requests are redirected, and keep what follows the prefix.
     pattern: Option<Pattern>,
@@ -112,7 +109,6 @@ pub struct Redirect {
 
 /// The address of an authentication service, or of an error page.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct ForwardAuth {
     /// Its name or network alias.
     pub service: String,

@@ -8,7 +8,6 @@ use super::options::{ForwardAuth, field};
 
 /// The page that a client gets in place of an error.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct ErrorPage {
     /// The service that has it. Its target may name `{status}`, `{originalStatus}` and `{url}`.
     pub address: Option<ForwardAuth>,
@@ -20,7 +19,6 @@ pub struct ErrorPage {
 
 /// The cookies that the proxy adds to a response.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Cookies {
     /// The names of those that the authentication service may set while it admits a request.
     pub from_auth: Vec<String>,

@@ -16,8 +16,6 @@ mod tests;
 
 use std::fmt;
 
-#[doc(hidden)]
-pub use crate::compat::in_template::*;
 use serde_json::Value;
 
 /// The key of an object's label map, if its `Labels` field is a single string. `.Label "NAME"` looks here first.

@@ -4,15 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::field::{digest, enumeration, id, ipv4, list, message, network_port};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::assignment::{AssignedAttachment, AssignedTask, Assignment, Generation, Report};
 use crate::expand::TemplateInputs;
 use crate::ids::{NetworkId, TaskId};
 use crate::image::Digest;
 use crate::spec::Protocol;
 use crate::task::TaskStatus;
+use crate::wire;
 
-impl From<Generation> for v1::Generation {
+impl From<Generation> for wire::Generation {
     fn from(generation: Generation) -> Self {
         Self {
             incarnation: generation.incarnation,
@@ -22,10 +23,10 @@ impl From<Generation> for v1::Generation {
     }
 }
 
-impl TryFrom<v1::Generation> for Generation {
+impl TryFrom<wire::Generation> for Generation {
     type Error = WireError;
 
-    fn try_from(from: v1::Generation) -> Result<Self, WireError> {
+    fn try_from(from: wire::Generation) -> Result<Self, WireError> {
         Ok(Self {
             incarnation: from.incarnation,
             term: from.term,
@@ -34,7 +35,7 @@ impl TryFrom<v1::Generation> for Generation {
     }
 }
 
-impl From<&Assignment> for v1::Assignment {
+impl From<&Assignment> for wire::Assignment {
     fn from(assignment: &Assignment) -> Self {
         Self {
             generation: Some(assignment.generation.into()),
@@ -48,10 +49,10 @@ impl From<&Assignment> for v1::Assignment {
     }
 }
 
-impl TryFrom<v1::Assignment> for Assignment {
+impl TryFrom<wire::Assignment> for Assignment {
     type Error = WireError;
 
-    fn try_from(from: v1::Assignment) -> Result<Self, WireError> {
+    fn try_from(from: wire::Assignment) -> Result<Self, WireError> {
         let mut tasks = BTreeMap::new();
         for task in list::<_, AssignedTask>(from.tasks, "tasks")? {
             let id = task.id;
@@ -67,7 +68,7 @@ impl TryFrom<v1::Assignment> for Assignment {
     }
 }
 
-impl From<&AssignedTask> for v1::AssignedTask {
+impl From<&AssignedTask> for wire::AssignedTask {
     fn from(task: &AssignedTask) -> Self {
         Self {
             id: task.id.to_bytes(),
@@ -75,7 +76,7 @@ impl From<&AssignedTask> for v1::AssignedTask {
             service_name: task.service_name.clone(),
             slot: Some(task.slot.into()),
             spec: Some(task.spec.as_ref().into()),
-            desired: v1::TaskState::from(task.desired).into(),
+            desired: wire::TaskState::from(task.desired).into(),
             attachments: task.attachments.iter().map(Into::into).collect(),
             drained: task.drained,
             registry_auth: task.auth.as_deref().map(Into::into),
@@ -85,17 +86,17 @@ impl From<&AssignedTask> for v1::AssignedTask {
     }
 }
 
-impl TryFrom<v1::AssignedTask> for AssignedTask {
+impl TryFrom<wire::AssignedTask> for AssignedTask {
     type Error = WireError;
 
-    fn try_from(from: v1::AssignedTask) -> Result<Self, WireError> {
+    fn try_from(from: wire::AssignedTask) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             service: id(&from.service, "service")?,
             service_name: from.service_name,
             slot: message(from.slot, "slot")?,
             spec: Arc::new(message(from.spec, "spec")?),
-            desired: enumeration::<v1::TaskState, _>(from.desired, "desired")?,
+            desired: enumeration::<wire::TaskState, _>(from.desired, "desired")?,
             attachments: list(from.attachments, "attachments")?,
             drained: from.drained,
             auth: from.registry_auth.map(|auth| Arc::new(auth.into())),
@@ -109,7 +110,7 @@ impl TryFrom<v1::AssignedTask> for AssignedTask {
     }
 }
 
-impl From<&TemplateInputs> for v1::Surroundings {
+impl From<&TemplateInputs> for wire::Surroundings {
     fn from(around: &TemplateInputs) -> Self {
         Self {
             node: around.node.to_bytes(),
@@ -121,10 +122,10 @@ impl From<&TemplateInputs> for v1::Surroundings {
     }
 }
 
-impl TryFrom<v1::Surroundings> for TemplateInputs {
+impl TryFrom<wire::Surroundings> for TemplateInputs {
     type Error = WireError;
 
-    fn try_from(from: v1::Surroundings) -> Result<Self, WireError> {
+    fn try_from(from: wire::Surroundings) -> Result<Self, WireError> {
         Ok(Self {
             node: id(&from.node, "node")?,
             hostname: from.hostname,
@@ -135,7 +136,7 @@ impl TryFrom<v1::Surroundings> for TemplateInputs {
     }
 }
 
-impl From<&AssignedAttachment> for v1::AssignedAttachment {
+impl From<&AssignedAttachment> for wire::AssignedAttachment {
     fn from(attachment: &AssignedAttachment) -> Self {
         Self {
             network: attachment.network.to_bytes(),
@@ -147,10 +148,10 @@ impl From<&AssignedAttachment> for v1::AssignedAttachment {
     }
 }
 
-impl TryFrom<v1::AssignedAttachment> for AssignedAttachment {
+impl TryFrom<wire::AssignedAttachment> for AssignedAttachment {
     type Error = WireError;
 
-    fn try_from(from: v1::AssignedAttachment) -> Result<Self, WireError> {
+    fn try_from(from: wire::AssignedAttachment) -> Result<Self, WireError> {
         Ok(Self {
             network: id(&from.network, "network")?,
             address: ipv4(&from.address, "address")?,
@@ -161,13 +162,13 @@ impl TryFrom<v1::AssignedAttachment> for AssignedAttachment {
     }
 }
 
-impl From<&Report> for v1::Report {
+impl From<&Report> for wire::Report {
     fn from(report: &Report) -> Self {
         Self {
             tasks: report
                 .tasks
                 .iter()
-                .map(|(task, status)| v1::TaskReport {
+                .map(|(task, status)| wire::TaskReport {
                     task: task.to_bytes(),
                     status: Some(status.into()),
                 })
@@ -175,7 +176,7 @@ impl From<&Report> for v1::Report {
             networks: report
                 .networks
                 .iter()
-                .map(|(network, revision)| v1::NetworkRevision {
+                .map(|(network, revision)| wire::NetworkRevision {
                     network: network.to_bytes(),
                     revision: *revision,
                 })
@@ -186,19 +187,19 @@ impl From<&Report> for v1::Report {
             volumes: report
                 .volumes
                 .clone()
-                .map(|names| v1::VolumeNames { names }),
+                .map(|names| wire::VolumeNames { names }),
         }
     }
 }
 
-impl TryFrom<v1::Report> for Report {
+impl TryFrom<wire::Report> for Report {
     type Error = WireError;
 
-    fn try_from(from: v1::Report) -> Result<Self, WireError> {
-        let task = |report: v1::TaskReport| -> Result<(TaskId, TaskStatus), WireError> {
+    fn try_from(from: wire::Report) -> Result<Self, WireError> {
+        let task = |report: wire::TaskReport| -> Result<(TaskId, TaskStatus), WireError> {
             Ok((id(&report.task, "task")?, message(report.status, "status")?))
         };
-        let network = |known: v1::NetworkRevision| -> Result<(NetworkId, u64), WireError> {
+        let network = |known: wire::NetworkRevision| -> Result<(NetworkId, u64), WireError> {
             Ok((id(&known.network, "network")?, known.revision))
         };
         Ok(Self {
@@ -220,19 +221,19 @@ impl TryFrom<v1::Report> for Report {
     }
 }
 
-fn ports_out(ports: &[(Protocol, u16)]) -> v1::NodePorts {
-    let port = |(protocol, port): &(Protocol, u16)| v1::NodePort {
-        protocol: v1::Protocol::from(*protocol).into(),
+fn ports_out(ports: &[(Protocol, u16)]) -> wire::NodePorts {
+    let port = |(protocol, port): &(Protocol, u16)| wire::NodePort {
+        protocol: wire::Protocol::from(*protocol).into(),
         port: (*port).into(),
     };
-    v1::NodePorts {
+    wire::NodePorts {
         ports: ports.iter().map(port).collect(),
     }
 }
 
-fn ports_in(from: v1::NodePorts) -> Result<Vec<(Protocol, u16)>, WireError> {
-    let port = |from: v1::NodePort| {
-        let protocol = enumeration::<v1::Protocol, _>(from.protocol, "protocol")?;
+fn ports_in(from: wire::NodePorts) -> Result<Vec<(Protocol, u16)>, WireError> {
+    let port = |from: wire::NodePort| {
+        let protocol = enumeration::<wire::Protocol, _>(from.protocol, "protocol")?;
         Ok((protocol, network_port(from.port, "port")?))
     };
     let ports = from
@@ -243,7 +244,7 @@ fn ports_in(from: v1::NodePorts) -> Result<Vec<(Protocol, u16)>, WireError> {
     ports.map_err(|error| error.within("taken_ports"))
 }
 
-impl From<&[Digest]> for v1::ImageDigests {
+impl From<&[Digest]> for wire::ImageDigests {
     fn from(digests: &[Digest]) -> Self {
         Self {
             digests: digests.iter().map(|digest| digest.0.to_vec()).collect(),
@@ -251,10 +252,10 @@ impl From<&[Digest]> for v1::ImageDigests {
     }
 }
 
-impl TryFrom<v1::ImageDigests> for Vec<Digest> {
+impl TryFrom<wire::ImageDigests> for Vec<Digest> {
     type Error = WireError;
 
-    fn try_from(from: v1::ImageDigests) -> Result<Self, WireError> {
+    fn try_from(from: wire::ImageDigests) -> Result<Self, WireError> {
         from.digests
             .iter()
             .map(|bytes| digest(bytes, "digests"))

@@ -3,14 +3,15 @@
 use std::time::Duration;
 
 use super::field::{bytes, enumeration, id, list, message, millis, number, secret};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets, Rotation};
 use crate::level::KNOWN;
 use crate::time::{ClusterTime, WallTime};
 use crate::unlock::{Autolock, UnlockKey};
 use crate::volume_move::VolumeMove;
+use crate::wire;
 
-impl From<&Cluster> for v1::Cluster {
+impl From<&Cluster> for wire::Cluster {
     fn from(cluster: &Cluster) -> Self {
         Self {
             id: cluster.id.to_bytes(),
@@ -28,10 +29,10 @@ impl From<&Cluster> for v1::Cluster {
     }
 }
 
-impl TryFrom<v1::Cluster> for Cluster {
+impl TryFrom<wire::Cluster> for Cluster {
     type Error = WireError;
 
-    fn try_from(from: v1::Cluster) -> Result<Self, WireError> {
+    fn try_from(from: wire::Cluster) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
@@ -48,7 +49,7 @@ impl TryFrom<v1::Cluster> for Cluster {
     }
 }
 
-impl From<&VolumeMove> for v1::VolumeMove {
+impl From<&VolumeMove> for wire::VolumeMove {
     fn from(record: &VolumeMove) -> Self {
         Self {
             id: record.id,
@@ -56,7 +57,7 @@ impl From<&VolumeMove> for v1::VolumeMove {
             shared: record.shared.clone(),
             from: record.from.to_bytes(),
             to: record.to.to_bytes(),
-            phase: v1::MovePhase::from(record.phase).into(),
+            phase: wire::MovePhase::from(record.phase).into(),
             started_ms: record.started.millis(),
             since_ms: record.since.millis(),
             error: record.error.clone(),
@@ -64,17 +65,17 @@ impl From<&VolumeMove> for v1::VolumeMove {
     }
 }
 
-impl TryFrom<v1::VolumeMove> for VolumeMove {
+impl TryFrom<wire::VolumeMove> for VolumeMove {
     type Error = WireError;
 
-    fn try_from(from: v1::VolumeMove) -> Result<Self, WireError> {
+    fn try_from(from: wire::VolumeMove) -> Result<Self, WireError> {
         Ok(Self {
             id: from.id,
             volumes: from.volumes,
             shared: from.shared,
             from: id(&from.from, "from")?,
             to: id(&from.to, "to")?,
-            phase: enumeration::<v1::MovePhase, _>(from.phase, "phase")?,
+            phase: enumeration::<wire::MovePhase, _>(from.phase, "phase")?,
             started: ClusterTime::from_millis(from.started_ms),
             since: ClusterTime::from_millis(from.since_ms),
             error: from.error,
@@ -82,19 +83,19 @@ impl TryFrom<v1::VolumeMove> for VolumeMove {
     }
 }
 
-impl From<&Rotation> for v1::cluster::Rotation {
+impl From<&Rotation> for wire::cluster::Rotation {
     fn from(rotation: &Rotation) -> Self {
         match rotation {
             Rotation::Begun {
                 next,
                 cross,
                 tokens,
-            } => Self::RotationBegun(v1::RotationBegun {
+            } => Self::RotationBegun(wire::RotationBegun {
                 next: Some(next.into()),
                 cross: cross.clone(),
                 tokens: Some(tokens.into()),
             }),
-            Rotation::Over { former, cross } => Self::RotationOver(v1::RotationOver {
+            Rotation::Over { former, cross } => Self::RotationOver(wire::RotationOver {
                 former: former.clone(),
                 cross: cross.clone(),
             }),
@@ -102,11 +103,11 @@ impl From<&Rotation> for v1::cluster::Rotation {
     }
 }
 
-impl TryFrom<v1::cluster::Rotation> for Rotation {
+impl TryFrom<wire::cluster::Rotation> for Rotation {
     type Error = WireError;
 
-    fn try_from(from: v1::cluster::Rotation) -> Result<Self, WireError> {
-        use v1::cluster::Rotation as Wire;
+    fn try_from(from: wire::cluster::Rotation) -> Result<Self, WireError> {
+        use wire::cluster::Rotation as Wire;
         Ok(match from {
             Wire::RotationBegun(begun) => Self::Begun {
                 next: message(begun.next, "rotation_begun.next")?,
@@ -130,7 +131,7 @@ fn unlock_key(from: Option<&[u8]>) -> Result<Option<UnlockKey>, WireError> {
     Ok(read.transpose()?.map(UnlockKey::new))
 }
 
-impl From<&Autolock> for v1::Lock {
+impl From<&Autolock> for wire::Lock {
     fn from(lock: &Autolock) -> Self {
         Self {
             unlock_key: unlock_bytes(lock.key.as_ref()),
@@ -139,10 +140,10 @@ impl From<&Autolock> for v1::Lock {
     }
 }
 
-impl TryFrom<v1::Lock> for Autolock {
+impl TryFrom<wire::Lock> for Autolock {
     type Error = WireError;
 
-    fn try_from(from: v1::Lock) -> Result<Self, WireError> {
+    fn try_from(from: wire::Lock) -> Result<Self, WireError> {
         Ok(Self {
             key: unlock_key(from.unlock_key.as_deref())?,
             version: from.version,
@@ -164,7 +165,7 @@ fn known(level: u32) -> Result<u32, WireError> {
     ))
 }
 
-impl From<&Authority> for v1::Authority {
+impl From<&Authority> for wire::Authority {
     fn from(authority: &Authority) -> Self {
         Self {
             certificate: authority.certificate.clone(),
@@ -173,10 +174,10 @@ impl From<&Authority> for v1::Authority {
     }
 }
 
-impl TryFrom<v1::Authority> for Authority {
+impl TryFrom<wire::Authority> for Authority {
     type Error = WireError;
 
-    fn try_from(from: v1::Authority) -> Result<Self, WireError> {
+    fn try_from(from: wire::Authority) -> Result<Self, WireError> {
         Ok(Self {
             certificate: from.certificate,
             key: from.key,
@@ -184,7 +185,7 @@ impl TryFrom<v1::Authority> for Authority {
     }
 }
 
-impl From<&JoinSecrets> for v1::JoinSecrets {
+impl From<&JoinSecrets> for wire::JoinSecrets {
     fn from(secrets: &JoinSecrets) -> Self {
         Self {
             worker: secrets.worker.to_vec(),
@@ -193,10 +194,10 @@ impl From<&JoinSecrets> for v1::JoinSecrets {
     }
 }
 
-impl TryFrom<v1::JoinSecrets> for JoinSecrets {
+impl TryFrom<wire::JoinSecrets> for JoinSecrets {
     type Error = WireError;
 
-    fn try_from(from: v1::JoinSecrets) -> Result<Self, WireError> {
+    fn try_from(from: wire::JoinSecrets) -> Result<Self, WireError> {
         Ok(Self {
             worker: secret(&from.worker, "worker")?,
             manager: secret(&from.manager, "manager")?,
@@ -204,7 +205,7 @@ impl TryFrom<v1::JoinSecrets> for JoinSecrets {
     }
 }
 
-impl From<&ClusterSpec> for v1::ClusterSpec {
+impl From<&ClusterSpec> for wire::ClusterSpec {
     fn from(spec: &ClusterSpec) -> Self {
         Self {
             heartbeat_ms: millis(spec.heartbeat),
@@ -227,10 +228,10 @@ impl From<&ClusterSpec> for v1::ClusterSpec {
     }
 }
 
-impl TryFrom<v1::ClusterSpec> for ClusterSpec {
+impl TryFrom<wire::ClusterSpec> for ClusterSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::ClusterSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::ClusterSpec) -> Result<Self, WireError> {
         Ok(Self {
             heartbeat: Duration::from_millis(from.heartbeat_ms),
             down_after: Duration::from_millis(from.down_after_ms),

@@ -4,17 +4,18 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::field::{address, address_bytes, enumeration, id, list, message, millis, optional};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::spec::{
     ContainerSpec, Device, DnsConfig, FileUse, HealthCheck, HealthTest, Mount, MountSource,
     Privileges, PullPolicy, Ulimit, VolumeUse,
 };
+use crate::wire;
 
-impl From<&ContainerSpec> for v1::ContainerSpec {
+impl From<&ContainerSpec> for wire::ContainerSpec {
     fn from(spec: &ContainerSpec) -> Self {
         Self {
             image: Some((&spec.image).into()),
-            pull: Some(v1::PullPolicy::from(spec.pull).into()),
+            pull: Some(wire::PullPolicy::from(spec.pull).into()),
             entrypoint: spec.entrypoint.clone(),
             args: spec.args.clone(),
             env: spec.env.clone(),
@@ -45,13 +46,13 @@ impl From<&ContainerSpec> for v1::ContainerSpec {
     }
 }
 
-impl TryFrom<v1::ContainerSpec> for ContainerSpec {
+impl TryFrom<wire::ContainerSpec> for ContainerSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::ContainerSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::ContainerSpec) -> Result<Self, WireError> {
         let pull = from
             .pull
-            .map(|policy| enumeration::<v1::PullPolicy, _>(policy, "pull"));
+            .map(|policy| enumeration::<wire::PullPolicy, _>(policy, "pull"));
         Ok(Self {
             image: message(from.image, "image")?,
             pull: pull.transpose()?.unwrap_or(PullPolicy::Missing),
@@ -94,18 +95,18 @@ fn unless_default<'a, T: Default + PartialEq, W: From<&'a T>>(value: &'a T) -> O
     (*value != T::default()).then(|| value.into())
 }
 
-fn host_out((name, address): &(String, IpAddr)) -> v1::HostEntry {
-    v1::HostEntry {
+fn host_out((name, address): &(String, IpAddr)) -> wire::HostEntry {
+    wire::HostEntry {
         name: name.clone(),
         address: address_bytes(*address),
     }
 }
 
-fn host_in(from: v1::HostEntry) -> Result<(String, IpAddr), WireError> {
+fn host_in(from: wire::HostEntry) -> Result<(String, IpAddr), WireError> {
     Ok((from.name, address(&from.address, "hosts")?))
 }
 
-impl<I: WireId> From<&FileUse<I>> for v1::FileUse {
+impl<I: WireId> From<&FileUse<I>> for wire::FileUse {
     fn from(used: &FileUse<I>) -> Self {
         Self {
             id: used.id.to_bytes(),
@@ -119,10 +120,10 @@ impl<I: WireId> From<&FileUse<I>> for v1::FileUse {
     }
 }
 
-impl<I: WireId> TryFrom<v1::FileUse> for FileUse<I> {
+impl<I: WireId> TryFrom<wire::FileUse> for FileUse<I> {
     type Error = WireError;
 
-    fn try_from(from: v1::FileUse) -> Result<Self, WireError> {
+    fn try_from(from: wire::FileUse) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             name: from.name,
@@ -135,7 +136,7 @@ impl<I: WireId> TryFrom<v1::FileUse> for FileUse<I> {
     }
 }
 
-impl From<&DnsConfig> for v1::DnsConfig {
+impl From<&DnsConfig> for wire::DnsConfig {
     fn from(dns: &DnsConfig) -> Self {
         Self {
             servers: dns.servers.iter().copied().map(address_bytes).collect(),
@@ -145,10 +146,10 @@ impl From<&DnsConfig> for v1::DnsConfig {
     }
 }
 
-impl TryFrom<v1::DnsConfig> for DnsConfig {
+impl TryFrom<wire::DnsConfig> for DnsConfig {
     type Error = WireError;
 
-    fn try_from(from: v1::DnsConfig) -> Result<Self, WireError> {
+    fn try_from(from: wire::DnsConfig) -> Result<Self, WireError> {
         let servers = from.servers.iter().map(|server| address(server, "servers"));
         Ok(Self {
             servers: servers.collect::<Result<_, _>>()?,
@@ -158,35 +159,35 @@ impl TryFrom<v1::DnsConfig> for DnsConfig {
     }
 }
 
-impl From<&Privileges> for v1::Privileges {
+impl From<&Privileges> for wire::Privileges {
     fn from(privileges: &Privileges) -> Self {
         Self {
             cap_add: privileges.cap_add.clone(),
             cap_drop: privileges.cap_drop.clone(),
             privileged: privileges.privileged,
             no_new_privileges: privileges.no_new_privileges,
-            seccomp: v1::Seccomp::from(privileges.seccomp).into(),
+            seccomp: wire::Seccomp::from(privileges.seccomp).into(),
             devices: privileges.devices.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl TryFrom<v1::Privileges> for Privileges {
+impl TryFrom<wire::Privileges> for Privileges {
     type Error = WireError;
 
-    fn try_from(from: v1::Privileges) -> Result<Self, WireError> {
+    fn try_from(from: wire::Privileges) -> Result<Self, WireError> {
         Ok(Self {
             cap_add: from.cap_add,
             cap_drop: from.cap_drop,
             privileged: from.privileged,
             no_new_privileges: from.no_new_privileges,
-            seccomp: enumeration::<v1::Seccomp, _>(from.seccomp, "seccomp")?,
+            seccomp: enumeration::<wire::Seccomp, _>(from.seccomp, "seccomp")?,
             devices: from.devices.into_iter().map(Into::into).collect(),
         })
     }
 }
 
-impl From<&Device> for v1::Device {
+impl From<&Device> for wire::Device {
     fn from(device: &Device) -> Self {
         Self {
             source: device.source.clone(),
@@ -196,8 +197,8 @@ impl From<&Device> for v1::Device {
     }
 }
 
-impl From<v1::Device> for Device {
-    fn from(from: v1::Device) -> Self {
+impl From<wire::Device> for Device {
+    fn from(from: wire::Device) -> Self {
         Self {
             source: from.source,
             target: from.target,
@@ -206,7 +207,7 @@ impl From<v1::Device> for Device {
     }
 }
 
-impl From<&Ulimit> for v1::Ulimit {
+impl From<&Ulimit> for wire::Ulimit {
     fn from(limit: &Ulimit) -> Self {
         Self {
             name: limit.name.clone(),
@@ -216,8 +217,8 @@ impl From<&Ulimit> for v1::Ulimit {
     }
 }
 
-impl From<v1::Ulimit> for Ulimit {
-    fn from(from: v1::Ulimit) -> Self {
+impl From<wire::Ulimit> for Ulimit {
+    fn from(from: wire::Ulimit) -> Self {
         Self {
             name: from.name,
             soft: from.soft,
@@ -226,13 +227,13 @@ impl From<v1::Ulimit> for Ulimit {
     }
 }
 
-impl From<&HealthCheck> for v1::HealthCheck {
+impl From<&HealthCheck> for wire::HealthCheck {
     fn from(check: &HealthCheck) -> Self {
-        use v1::health_check::Test;
+        use wire::health_check::Test;
         Self {
             test: check.test.as_ref().map(|test| match test {
-                HealthTest::None => Test::None(v1::NoTest {}),
-                HealthTest::Command(words) => Test::Command(v1::TestCommand {
+                HealthTest::None => Test::None(wire::NoTest {}),
+                HealthTest::Command(words) => Test::Command(wire::TestCommand {
                     words: words.clone(),
                 }),
                 HealthTest::Shell(line) => Test::Shell(line.clone()),
@@ -246,13 +247,13 @@ impl From<&HealthCheck> for v1::HealthCheck {
     }
 }
 
-impl From<v1::HealthCheck> for HealthCheck {
-    fn from(from: v1::HealthCheck) -> Self {
-        use v1::health_check::Test;
+impl From<wire::HealthCheck> for HealthCheck {
+    fn from(from: wire::HealthCheck) -> Self {
+        use wire::health_check::Test;
         Self {
             test: from.test.map(|test| match test {
-                Test::None(v1::NoTest {}) => HealthTest::None,
-                Test::Command(v1::TestCommand { words }) => HealthTest::Command(words),
+                Test::None(wire::NoTest {}) => HealthTest::None,
+                Test::Command(wire::TestCommand { words }) => HealthTest::Command(words),
                 Test::Shell(line) => HealthTest::Shell(line),
             }),
             interval: from.interval_ms.map(Duration::from_millis),
@@ -264,18 +265,18 @@ impl From<v1::HealthCheck> for HealthCheck {
     }
 }
 
-impl From<&Mount> for v1::Mount {
+impl From<&Mount> for wire::Mount {
     fn from(mount: &Mount) -> Self {
-        use v1::mount::Source;
+        use wire::mount::Source;
         Self {
             source: Some(match &mount.source {
                 MountSource::Bind {
                     path,
                     propagation,
                     recursive,
-                } => Source::Bind(v1::BindMount {
+                } => Source::Bind(wire::BindMount {
                     path: path.clone(),
-                    propagation: v1::Propagation::from(*propagation).into(),
+                    propagation: wire::Propagation::from(*propagation).into(),
                     recursive: *recursive,
                 }),
                 MountSource::Volume(volume) => Source::Volume(volume.into()),
@@ -283,7 +284,7 @@ impl From<&Mount> for v1::Mount {
                     size,
                     mode,
                     options,
-                } => Source::Tmpfs(v1::TmpfsMount {
+                } => Source::Tmpfs(wire::TmpfsMount {
                     size: *size,
                     mode: *mode,
                     options: options.clone(),
@@ -295,19 +296,19 @@ impl From<&Mount> for v1::Mount {
     }
 }
 
-impl TryFrom<v1::Mount> for Mount {
+impl TryFrom<wire::Mount> for Mount {
     type Error = WireError;
 
-    fn try_from(from: v1::Mount) -> Result<Self, WireError> {
-        use v1::mount::Source;
+    fn try_from(from: wire::Mount) -> Result<Self, WireError> {
+        use wire::mount::Source;
         let source = match from.source.ok_or_else(|| WireError::missing("source"))? {
             Source::Bind(bind) => MountSource::Bind {
                 path: bind.path,
-                propagation: enumeration::<v1::Propagation, _>(bind.propagation, "propagation")?,
+                propagation: enumeration::<wire::Propagation, _>(bind.propagation, "propagation")?,
                 recursive: bind.recursive,
             },
             Source::Volume(volume) => MountSource::Volume(volume.into()),
-            Source::Tmpfs(v1::TmpfsMount {
+            Source::Tmpfs(wire::TmpfsMount {
                 size,
                 mode,
                 options,
@@ -325,7 +326,7 @@ impl TryFrom<v1::Mount> for Mount {
     }
 }
 
-impl From<&VolumeUse> for v1::VolumeMount {
+impl From<&VolumeUse> for wire::VolumeMount {
     fn from(volume: &VolumeUse) -> Self {
         Self {
             name: volume.name.clone(),
@@ -339,8 +340,8 @@ impl From<&VolumeUse> for v1::VolumeMount {
     }
 }
 
-impl From<v1::VolumeMount> for VolumeUse {
-    fn from(from: v1::VolumeMount) -> Self {
+impl From<wire::VolumeMount> for VolumeUse {
+    fn from(from: wire::VolumeMount) -> Self {
         Self {
             name: from.name,
             no_copy: from.no_copy,

@@ -3,15 +3,16 @@
 use std::sync::Arc;
 
 use super::field::{ids, list, message, number};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::assignment::AssignedTask;
 use crate::difference::{Difference, NetworkDifference};
+use crate::wire;
 
 fn id_bytes<T: WireId>(ids: &[T]) -> Vec<Vec<u8>> {
     ids.iter().map(|id| id.to_bytes()).collect()
 }
 
-impl From<&Difference> for v1::Difference {
+impl From<&Difference> for wire::Difference {
     fn from(difference: &Difference) -> Self {
         Self {
             base: Some(difference.base.into()),
@@ -26,7 +27,7 @@ impl From<&Difference> for v1::Difference {
             removed_nodes: id_bytes(&difference.removed_nodes),
             networks: difference.networks.iter().map(Into::into).collect(),
             removed_networks: id_bytes(&difference.removed_networks),
-            ports: difference.ports.as_ref().map(|ports| v1::Ports {
+            ports: difference.ports.as_ref().map(|ports| wire::Ports {
                 ports: ports.iter().map(Into::into).collect(),
             }),
             data_path_port: difference.data_path_port.map(u32::from),
@@ -34,10 +35,10 @@ impl From<&Difference> for v1::Difference {
     }
 }
 
-impl TryFrom<v1::Difference> for Difference {
+impl TryFrom<wire::Difference> for Difference {
     type Error = WireError;
 
-    fn try_from(from: v1::Difference) -> Result<Self, WireError> {
+    fn try_from(from: wire::Difference) -> Result<Self, WireError> {
         Ok(Self {
             base: message(from.base, "base")?,
             generation: message(from.generation, "generation")?,
@@ -62,7 +63,7 @@ impl TryFrom<v1::Difference> for Difference {
     }
 }
 
-impl From<&NetworkDifference> for v1::NetworkDifference {
+impl From<&NetworkDifference> for wire::NetworkDifference {
     fn from(difference: &NetworkDifference) -> Self {
         Self {
             head: Some((&difference.head).into()),
@@ -75,10 +76,10 @@ impl From<&NetworkDifference> for v1::NetworkDifference {
     }
 }
 
-impl TryFrom<v1::NetworkDifference> for NetworkDifference {
+impl TryFrom<wire::NetworkDifference> for NetworkDifference {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkDifference) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkDifference) -> Result<Self, WireError> {
         Ok(Self {
             head: message(from.head, "head")?,
             base: from.base,

@@ -3,23 +3,24 @@
 use std::time::Duration;
 
 use super::field::{enumeration, id, message, optional};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::drill::{
     Drill, DrillAck, DrillEnd, Fault, FaultTarget, Fill, PartitionPorts, UndoReport,
 };
 use crate::ids::ServiceId;
 use crate::time::{ClusterTime, WallTime};
+use crate::wire;
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl From<&Drill> for v1::Drill {
+impl From<&Drill> for wire::Drill {
     fn from(drill: &Drill) -> Self {
         Self {
             id: drill.id.to_bytes(),
             version: drill.version,
-            kind: v1::DrillKind::from(drill.kind).into(),
+            kind: wire::DrillKind::from(drill.kind).into(),
             node: drill.node.to_bytes(),
             task: drill.task.map(WireId::to_bytes),
             fill: drill.fill.map(Into::into),
@@ -37,16 +38,16 @@ impl From<&Drill> for v1::Drill {
     }
 }
 
-impl TryFrom<v1::Drill> for Drill {
+impl TryFrom<wire::Drill> for Drill {
     type Error = WireError;
 
-    fn try_from(from: v1::Drill) -> Result<Self, WireError> {
+    fn try_from(from: wire::Drill) -> Result<Self, WireError> {
         let services = from.services.iter();
         let services = services.map(|bytes| id::<ServiceId>(bytes, "services"));
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
-            kind: enumeration::<v1::DrillKind, _>(from.kind, "kind")?,
+            kind: enumeration::<wire::DrillKind, _>(from.kind, "kind")?,
             node: id(&from.node, "node")?,
             task: from.task.map(|task| id(&task, "task")).transpose()?,
             fill: from.fill.map(Into::into),
@@ -64,7 +65,7 @@ impl TryFrom<v1::Drill> for Drill {
     }
 }
 
-impl From<&DrillAck> for v1::DrillObeyed {
+impl From<&DrillAck> for wire::DrillObeyed {
     fn from(ack: &DrillAck) -> Self {
         Self {
             accepted_ms: ack.accepted.unix_millis(),
@@ -73,10 +74,10 @@ impl From<&DrillAck> for v1::DrillObeyed {
     }
 }
 
-impl TryFrom<v1::DrillObeyed> for DrillAck {
+impl TryFrom<wire::DrillObeyed> for DrillAck {
     type Error = WireError;
 
-    fn try_from(from: v1::DrillObeyed) -> Result<Self, WireError> {
+    fn try_from(from: wire::DrillObeyed) -> Result<Self, WireError> {
         Ok(Self {
             accepted: WallTime::from_unix_millis(from.accepted_ms),
             undone: optional(from.undone, "undone")?,
@@ -84,7 +85,7 @@ impl TryFrom<v1::DrillObeyed> for DrillAck {
     }
 }
 
-impl From<&UndoReport> for v1::DrillUndone {
+impl From<&UndoReport> for wire::DrillUndone {
     fn from(undone: &UndoReport) -> Self {
         Self {
             failed_after_ms: millis(undone.failed_after),
@@ -94,10 +95,10 @@ impl From<&UndoReport> for v1::DrillUndone {
     }
 }
 
-impl TryFrom<v1::DrillUndone> for UndoReport {
+impl TryFrom<wire::DrillUndone> for UndoReport {
     type Error = WireError;
 
-    fn try_from(from: v1::DrillUndone) -> Result<Self, WireError> {
+    fn try_from(from: wire::DrillUndone) -> Result<Self, WireError> {
         Ok(Self {
             failed_after: Duration::from_millis(from.failed_after_ms),
             undone_after: Duration::from_millis(from.undone_after_ms),
@@ -106,7 +107,7 @@ impl TryFrom<v1::DrillUndone> for UndoReport {
     }
 }
 
-impl From<&DrillEnd> for v1::DrillEnd {
+impl From<&DrillEnd> for wire::DrillEnd {
     fn from(end: &DrillEnd) -> Self {
         Self {
             at_ms: end.at.unix_millis(),
@@ -116,10 +117,10 @@ impl From<&DrillEnd> for v1::DrillEnd {
     }
 }
 
-impl TryFrom<v1::DrillEnd> for DrillEnd {
+impl TryFrom<wire::DrillEnd> for DrillEnd {
     type Error = WireError;
 
-    fn try_from(from: v1::DrillEnd) -> Result<Self, WireError> {
+    fn try_from(from: wire::DrillEnd) -> Result<Self, WireError> {
         Ok(Self {
             at: WallTime::from_unix_millis(from.at_ms),
             verdict: from.verdict,
@@ -128,16 +129,16 @@ impl TryFrom<v1::DrillEnd> for DrillEnd {
     }
 }
 
-impl From<&Fault> for v1::DrillFault {
+impl From<&Fault> for wire::DrillFault {
     fn from(fault: &Fault) -> Self {
-        use v1::drill_fault::What;
+        use wire::drill_fault::What;
         Self {
             id: fault.id.to_bytes(),
             fuse_ms: millis(fault.fuse),
             lasts_ms: millis(fault.lasts),
             what: Some(match &fault.what {
                 FaultTarget::Task(task) => What::Kill(task.to_bytes()),
-                FaultTarget::Daemon => What::Restart(v1::DrillRestart {}),
+                FaultTarget::Daemon => What::Restart(wire::DrillRestart {}),
                 FaultTarget::Link(ports) => What::Cut(ports.into()),
                 FaultTarget::Node(ports) => What::Down(ports.into()),
                 FaultTarget::Disk(fill) => What::Fill((*fill).into()),
@@ -146,11 +147,11 @@ impl From<&Fault> for v1::DrillFault {
     }
 }
 
-impl TryFrom<v1::DrillFault> for Fault {
+impl TryFrom<wire::DrillFault> for Fault {
     type Error = WireError;
 
-    fn try_from(from: v1::DrillFault) -> Result<Self, WireError> {
-        use v1::drill_fault::What;
+    fn try_from(from: wire::DrillFault) -> Result<Self, WireError> {
+        use wire::drill_fault::What;
         let what = from.what.ok_or_else(|| {
             WireError::new(
                 "what",
@@ -163,7 +164,7 @@ impl TryFrom<v1::DrillFault> for Fault {
             lasts: Duration::from_millis(from.lasts_ms),
             what: match what {
                 What::Kill(task) => FaultTarget::Task(id(&task, "kill")?),
-                What::Restart(v1::DrillRestart {}) => FaultTarget::Daemon,
+                What::Restart(wire::DrillRestart {}) => FaultTarget::Daemon,
                 What::Cut(ports) => FaultTarget::Link(message(Some(ports), "cut")?),
                 What::Down(ports) => FaultTarget::Node(message(Some(ports), "down")?),
                 What::Fill(fill) => FaultTarget::Disk(fill.into()),
@@ -172,7 +173,7 @@ impl TryFrom<v1::DrillFault> for Fault {
     }
 }
 
-impl From<&PartitionPorts> for v1::DrillCut {
+impl From<&PartitionPorts> for wire::DrillCut {
     fn from(ports: &PartitionPorts) -> Self {
         Self {
             tcp: ports.tcp.iter().copied().map(u32::from).collect(),
@@ -181,10 +182,10 @@ impl From<&PartitionPorts> for v1::DrillCut {
     }
 }
 
-impl TryFrom<v1::DrillCut> for PartitionPorts {
+impl TryFrom<wire::DrillCut> for PartitionPorts {
     type Error = WireError;
 
-    fn try_from(from: v1::DrillCut) -> Result<Self, WireError> {
+    fn try_from(from: wire::DrillCut) -> Result<Self, WireError> {
         let read = |ports: Vec<u32>, field| {
             let ports = ports.into_iter();
             ports
@@ -198,7 +199,7 @@ impl TryFrom<v1::DrillCut> for PartitionPorts {
     }
 }
 
-impl From<Fill> for v1::DrillFill {
+impl From<Fill> for wire::DrillFill {
     fn from(fill: Fill) -> Self {
         Self {
             reserve_bytes: fill.reserve,
@@ -207,8 +208,8 @@ impl From<Fill> for v1::DrillFill {
     }
 }
 
-impl From<v1::DrillFill> for Fill {
-    fn from(from: v1::DrillFill) -> Self {
+impl From<wire::DrillFill> for Fill {
+    fn from(from: wire::DrillFill) -> Self {
         Self {
             reserve: from.reserve_bytes,
             shared: from.shared,
@@ -272,7 +273,7 @@ mod tests {
             ..drill()
         };
         for drill in [drill(), bare] {
-            assert_eq!(Drill::try_from(v1::Drill::from(&drill)), Ok(drill));
+            assert_eq!(Drill::try_from(wire::Drill::from(&drill)), Ok(drill));
         }
     }
 
@@ -295,14 +296,14 @@ mod tests {
                 lasts: Duration::from_secs(15),
                 what,
             };
-            assert_eq!(Fault::try_from(v1::DrillFault::from(&fault)), Ok(fault));
+            assert_eq!(Fault::try_from(wire::DrillFault::from(&fault)), Ok(fault));
         }
-        let unknown = v1::DrillFault {
+        let unknown = wire::DrillFault {
             id: vec![0; 16],
             ..v1::DrillFault::default()
         };
         assert!(Fault::try_from(unknown).is_err());
-        let wide = v1::DrillCut {
+        let wide = wire::DrillCut {
             tcp: vec![65_536],
             udp: Vec::new(),
         };

@@ -1,9 +1,10 @@
 //! Conversions of the messages about the encryption of all traffic.
 
-use super::{WireError, WireId, id, successor};
+use super::{WireError, WireId, id};
 use crate::encryption::{EncryptionPolicy, EncryptionReport, EncryptionStage};
+use crate::wire;
 
-impl From<&EncryptionPolicy> for successor::EncryptionPolicy {
+impl From<&EncryptionPolicy> for wire::EncryptionPolicy {
     fn from(policy: &EncryptionPolicy) -> Self {
         let changing = policy.changing.iter();
         Self {
@@ -15,10 +16,10 @@ impl From<&EncryptionPolicy> for successor::EncryptionPolicy {
     }
 }
 
-impl TryFrom<successor::EncryptionPolicy> for EncryptionPolicy {
+impl TryFrom<wire::EncryptionPolicy> for EncryptionPolicy {
     type Error = WireError;
 
-    fn try_from(from: successor::EncryptionPolicy) -> Result<Self, WireError> {
+    fn try_from(from: wire::EncryptionPolicy) -> Result<Self, WireError> {
         let changing = from.changing.iter().map(|bytes| id(bytes, "changing"));
         Ok(Self {
             version: from.version,
@@ -28,7 +29,7 @@ impl TryFrom<successor::EncryptionPolicy> for EncryptionPolicy {
     }
 }
 
-impl From<&EncryptionReport> for successor::EncryptionReport {
+impl From<&EncryptionReport> for wire::EncryptionReport {
     fn from(report: &EncryptionReport) -> Self {
         Self {
             version: report.version,
@@ -38,10 +39,10 @@ impl From<&EncryptionReport> for successor::EncryptionReport {
     }
 }
 
-impl TryFrom<successor::EncryptionReport> for EncryptionReport {
+impl TryFrom<wire::EncryptionReport> for EncryptionReport {
     type Error = WireError;
 
-    fn try_from(from: successor::EncryptionReport) -> Result<Self, WireError> {
+    fn try_from(from: wire::EncryptionReport) -> Result<Self, WireError> {
         let awaited = from.awaited.iter().map(|bytes| id(bytes, "awaited"));
         Ok(Self {
             version: from.version,

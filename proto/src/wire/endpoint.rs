@@ -1,7 +1,8 @@
 //! Wire conversions for the endpoints of standalone containers.
 
-use super::{WireError, WireId, id, ipv4, v1};
+use super::{WireError, WireId, id, ipv4};
 use crate::endpoint::{ContainerEndpoint, EndpointConfig, Link, MacAddress};
+use crate::wire;
 
 pub(super) fn mac_text(mac: Option<MacAddress>) -> String {
     mac.map(|it| it.to_string()).unwrap_or_default()
@@ -17,7 +18,7 @@ pub(super) fn links(texts: &[String]) -> Result<Vec<Link>, WireError> {
     parsed.map_err(|reason| WireError::new("links", reason))
 }
 
-impl From<&EndpointConfig> for v1::EndpointConfig {
+impl From<&EndpointConfig> for wire::EndpointConfig {
     fn from(used: &EndpointConfig) -> Self {
         Self {
             network: used.network.clone(),
@@ -30,10 +31,10 @@ impl From<&EndpointConfig> for v1::EndpointConfig {
     }
 }
 
-impl TryFrom<v1::EndpointConfig> for EndpointConfig {
+impl TryFrom<wire::EndpointConfig> for EndpointConfig {
     type Error = WireError;
 
-    fn try_from(from: v1::EndpointConfig) -> Result<Self, WireError> {
+    fn try_from(from: wire::EndpointConfig) -> Result<Self, WireError> {
         Ok(Self {
             network: from.network,
             aliases: from.aliases,
@@ -45,7 +46,7 @@ impl TryFrom<v1::EndpointConfig> for EndpointConfig {
     }
 }
 
-impl From<&ContainerEndpoint> for v1::ContainerEndpoint {
+impl From<&ContainerEndpoint> for wire::ContainerEndpoint {
     fn from(endpoint: &ContainerEndpoint) -> Self {
         Self {
             network: endpoint.network.to_bytes(),
@@ -61,10 +62,10 @@ impl From<&ContainerEndpoint> for v1::ContainerEndpoint {
     }
 }
 
-impl TryFrom<v1::ContainerEndpoint> for ContainerEndpoint {
+impl TryFrom<wire::ContainerEndpoint> for ContainerEndpoint {
     type Error = WireError;
 
-    fn try_from(from: v1::ContainerEndpoint) -> Result<Self, WireError> {
+    fn try_from(from: wire::ContainerEndpoint) -> Result<Self, WireError> {
         Ok(Self {
             network: id(&from.network, "network")?,
             address: ipv4(&from.address, "address")?,

@@ -1,6 +1,6 @@
 //! Wire conversions for enums. Variants have the same name on both sides, and 0 is invalid.
 
-use super::{WireError, v1};
+use super::WireError;
 use crate::constraint::Operator;
 use crate::drill::DrillKind;
 use crate::event::{Action, EventKind};
@@ -15,10 +15,11 @@ use crate::spec::{
 use crate::task::TaskState;
 use crate::view::EndpointState;
 use crate::volume_move::MovePhase;
+use crate::wire;
 
 macro_rules! enumeration {
     ($wire:ident, $domain:ident, $($value:ident),+) => {
-        impl From<$domain> for v1::$wire {
+        impl From<$domain> for wire::$wire {
             fn from(value: $domain) -> Self {
                 match value {
                     $($domain::$value => Self::$value,)+
@@ -26,15 +27,15 @@ macro_rules! enumeration {
             }
         }
 
-        impl TryFrom<v1::$wire> for $domain {
+        impl TryFrom<wire::$wire> for $domain {
             type Error = WireError;
 
-            fn try_from(value: v1::$wire) -> Result<Self, WireError> {
+            fn try_from(value: wire::$wire) -> Result<Self, WireError> {
                 match value {
-                    v1::$wire::Unspecified => {
+                    wire::$wire::Unspecified => {
                         Err(WireError::new(stringify!($wire), "has no value"))
                     }
-                    $(v1::$wire::$value => Ok(Self::$value),)+
+                    $(wire::$wire::$value => Ok(Self::$value),)+
                 }
             }
         }

@@ -1,10 +1,11 @@
 //! Wire conversions for events.
 
-use super::{WireError, enumeration, v1};
+use super::{WireError, enumeration};
 use crate::event::Event;
 use crate::time::{ClusterTime, WallTime};
+use crate::wire;
 
-impl From<&Event> for v1::Event {
+impl From<&Event> for wire::Event {
     fn from(event: &Event) -> Self {
         Self {
             revision: event.revision,
@@ -12,8 +13,8 @@ impl From<&Event> for v1::Event {
             time_ms: event.time.millis(),
             at_ms: event.at.unix_millis(),
             by: event.by.clone(),
-            kind: v1::EventKind::from(event.kind).into(),
-            action: v1::EventAction::from(event.action).into(),
+            kind: wire::EventKind::from(event.kind).into(),
+            action: wire::EventAction::from(event.action).into(),
             id: event.id.clone(),
             attributes: event.attributes.to_map(),
             labels: event.labels.to_map(),
@@ -21,18 +22,18 @@ impl From<&Event> for v1::Event {
     }
 }
 
-impl TryFrom<v1::Event> for Event {
+impl TryFrom<wire::Event> for Event {
     type Error = WireError;
 
-    fn try_from(from: v1::Event) -> Result<Self, WireError> {
+    fn try_from(from: wire::Event) -> Result<Self, WireError> {
         Ok(Self {
             revision: from.revision,
             position: from.position,
             time: ClusterTime::from_millis(from.time_ms),
             at: WallTime::from_unix_millis(from.at_ms),
             by: from.by,
-            kind: enumeration::<v1::EventKind, _>(from.kind, "kind")?,
-            action: enumeration::<v1::EventAction, _>(from.action, "action")?,
+            kind: enumeration::<wire::EventKind, _>(from.kind, "kind")?,
+            action: enumeration::<wire::EventAction, _>(from.action, "action")?,
             id: from.id,
             attributes: from.attributes.into_iter().collect(),
             labels: from.labels.into_iter().collect(),

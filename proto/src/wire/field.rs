@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 
-use super::v1;
 use crate::ids::{
     ClusterId, ConfigId, DrillId, NetworkId, NodeId, RequestId, SecretId, ServiceId, TaskId,
     TokenId,
 };
 use crate::image::Digest;
+use crate::wire;
 
 /// Why a message cannot be decoded.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -230,7 +230,7 @@ pub fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl From<Ipv4Net> for v1::Subnet {
+impl From<Ipv4Net> for wire::Subnet {
     fn from(subnet: Ipv4Net) -> Self {
         Self {
             address: subnet.addr().octets().to_vec(),
@@ -239,17 +239,17 @@ impl From<Ipv4Net> for v1::Subnet {
     }
 }
 
-impl TryFrom<v1::Subnet> for Ipv4Net {
+impl TryFrom<wire::Subnet> for Ipv4Net {
     type Error = WireError;
 
-    fn try_from(subnet: v1::Subnet) -> Result<Self, WireError> {
+    fn try_from(subnet: wire::Subnet) -> Result<Self, WireError> {
         let prefix = number(subnet.prefix, "prefix")?;
         Self::new(ipv4(&subnet.address, "address")?, prefix)
             .map_err(|_| WireError::new("prefix", format!("{prefix} is more than 32")))
     }
 }
 
-impl From<SocketAddr> for v1::Address {
+impl From<SocketAddr> for wire::Address {
     fn from(address: SocketAddr) -> Self {
         Self {
             ip: address_bytes(address.ip()),
@@ -258,10 +258,10 @@ impl From<SocketAddr> for v1::Address {
     }
 }
 
-impl TryFrom<v1::Address> for SocketAddr {
+impl TryFrom<wire::Address> for SocketAddr {
     type Error = WireError;
 
-    fn try_from(from: v1::Address) -> Result<Self, WireError> {
+    fn try_from(from: wire::Address) -> Result<Self, WireError> {
         Ok(Self::new(
             address(&from.ip, "ip")?,
             number(from.port, "port")?,

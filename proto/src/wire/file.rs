@@ -3,37 +3,38 @@
 use std::fmt;
 
 use super::field::{enumeration, id, list, message};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::assignment::AssignedFile;
 use crate::file::{Content, File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use crate::ids::{ConfigId, SecretId};
 use crate::time::WallTime;
+use crate::wire;
 
-impl From<FileId> for v1::FileId {
+impl From<FileId> for wire::FileId {
     fn from(file: FileId) -> Self {
         let bytes = match file {
             FileId::Secret(id) => id.to_bytes(),
             FileId::Config(id) => id.to_bytes(),
         };
         Self {
-            kind: v1::FileKind::from(file.kind()).into(),
+            kind: wire::FileKind::from(file.kind()).into(),
             id: bytes,
         }
     }
 }
 
-impl TryFrom<v1::FileId> for FileId {
+impl TryFrom<wire::FileId> for FileId {
     type Error = WireError;
 
-    fn try_from(from: v1::FileId) -> Result<Self, WireError> {
-        Ok(match enumeration::<v1::FileKind, _>(from.kind, "kind")? {
+    fn try_from(from: wire::FileId) -> Result<Self, WireError> {
+        Ok(match enumeration::<wire::FileKind, _>(from.kind, "kind")? {
             FileKind::Secret => Self::Secret(id::<SecretId>(&from.id, "id")?),
             FileKind::Config => Self::Config(id::<ConfigId>(&from.id, "id")?),
         })
     }
 }
 
-impl From<&FileSpec> for v1::FileSpec {
+impl From<&FileSpec> for wire::FileSpec {
     fn from(spec: &FileSpec) -> Self {
         Self {
             name: spec.name.clone(),
@@ -43,10 +44,10 @@ impl From<&FileSpec> for v1::FileSpec {
     }
 }
 
-impl TryFrom<v1::FileSpec> for FileSpec {
+impl TryFrom<wire::FileSpec> for FileSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::FileSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::FileSpec) -> Result<Self, WireError> {
         Ok(Self {
             name: from.name,
             labels: from.labels,
@@ -55,7 +56,7 @@ impl TryFrom<v1::FileSpec> for FileSpec {
     }
 }
 
-impl From<&File> for v1::StoredFile {
+impl From<&File> for wire::StoredFile {
     fn from(file: &File) -> Self {
         Self {
             id: Some(file.id.into()),
@@ -68,10 +69,10 @@ impl From<&File> for v1::StoredFile {
     }
 }
 
-impl TryFrom<v1::StoredFile> for File {
+impl TryFrom<wire::StoredFile> for File {
     type Error = WireError;
 
-    fn try_from(from: v1::StoredFile) -> Result<Self, WireError> {
+    fn try_from(from: wire::StoredFile) -> Result<Self, WireError> {
         Ok(Self {
             id: message(from.id, "id")?,
             version: from.version,
@@ -83,7 +84,7 @@ impl TryFrom<v1::StoredFile> for File {
     }
 }
 
-impl From<&FileRevision> for v1::FileRevision {
+impl From<&FileRevision> for wire::FileRevision {
     fn from(revision: &FileRevision) -> Self {
         Self {
             number: revision.number,
@@ -96,10 +97,10 @@ impl From<&FileRevision> for v1::FileRevision {
     }
 }
 
-impl TryFrom<v1::FileRevision> for FileRevision {
+impl TryFrom<wire::FileRevision> for FileRevision {
     type Error = WireError;
 
-    fn try_from(from: v1::FileRevision) -> Result<Self, WireError> {
+    fn try_from(from: wire::FileRevision) -> Result<Self, WireError> {
         Ok(Self {
             number: from.number,
             at: WallTime::from_unix_millis(from.at_ms),
@@ -111,47 +112,47 @@ impl TryFrom<v1::FileRevision> for FileRevision {
     }
 }
 
-impl From<Rotation> for v1::FileRotation {
+impl From<Rotation> for wire::FileRotation {
     fn from(rotation: Rotation) -> Self {
-        use v1::file_rotation::Way;
+        use wire::file_rotation::Way;
         Self {
             way: Some(match rotation {
-                Rotation::InPlace { signal } => Way::InPlace(v1::InPlaceRotation { signal }),
-                Rotation::Rolling => Way::Rolling(v1::RollingRotation {}),
+                Rotation::InPlace { signal } => Way::InPlace(wire::InPlaceRotation { signal }),
+                Rotation::Rolling => Way::Rolling(wire::RollingRotation {}),
             }),
         }
     }
 }
 
-impl TryFrom<v1::FileRotation> for Rotation {
+impl TryFrom<wire::FileRotation> for Rotation {
     type Error = WireError;
 
-    fn try_from(from: v1::FileRotation) -> Result<Self, WireError> {
-        use v1::file_rotation::Way;
+    fn try_from(from: wire::FileRotation) -> Result<Self, WireError> {
+        use wire::file_rotation::Way;
         Ok(match from.way.ok_or_else(|| WireError::missing("way"))? {
-            Way::InPlace(v1::InPlaceRotation { signal }) => Self::InPlace { signal },
-            Way::Rolling(v1::RollingRotation {}) => Self::Rolling,
+            Way::InPlace(wire::InPlaceRotation { signal }) => Self::InPlace { signal },
+            Way::Rolling(wire::RollingRotation {}) => Self::Rolling,
         })
     }
 }
 
-impl From<&AssignedFile> for v1::AssignedFile {
+impl From<&AssignedFile> for wire::AssignedFile {
     fn from(file: &AssignedFile) -> Self {
         Self {
             file: Some(file.file.into()),
             revision: file.revision,
             signal: file
                 .signal
-                .map(|(revision, signal)| v1::FileSignal { revision, signal }),
+                .map(|(revision, signal)| wire::FileSignal { revision, signal }),
             template: file.template,
         }
     }
 }
 
-impl TryFrom<v1::AssignedFile> for AssignedFile {
+impl TryFrom<wire::AssignedFile> for AssignedFile {
     type Error = WireError;
 
-    fn try_from(from: v1::AssignedFile) -> Result<Self, WireError> {
+    fn try_from(from: wire::AssignedFile) -> Result<Self, WireError> {
         Ok(Self {
             file: message(from.file, "file")?,
             revision: from.revision,
@@ -162,8 +163,8 @@ impl TryFrom<v1::AssignedFile> for AssignedFile {
 }
 
 /// Encodes a file's content with its id and revision: for the Raft log, snapshots and workers that need it.
-pub fn content_message(file: FileId, revision: u64, content: &Content) -> v1::FileContent {
-    v1::FileContent {
+pub fn content_message(file: FileId, revision: u64, content: &Content) -> wire::FileContent {
+    wire::FileContent {
         file: Some(file.into()),
         revision,
         content: content.bytes().to_vec(),
@@ -174,36 +175,36 @@ pub fn content_message(file: FileId, revision: u64, content: &Content) -> v1::Fi
 ///
 /// # Errors
 /// Fails if the file id is missing or invalid.
-pub fn content(from: v1::FileContent) -> Result<(FileId, u64, Content), WireError> {
+pub fn content(from: wire::FileContent) -> Result<(FileId, u64, Content), WireError> {
     let file = message(from.file, "file")?;
     Ok((file, from.revision, Content::new(from.content)))
 }
 
-impl fmt::Debug for v1::FileContent {
+impl fmt::Debug for wire::FileContent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FileContent { (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::PlannedFile {
+impl fmt::Debug for wire::PlannedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PlannedFile { (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::FileEntry {
+impl fmt::Debug for wire::FileEntry {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("FileEntry { (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::CreateFileRequest {
+impl fmt::Debug for wire::CreateFileRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("CreateFileRequest { (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::RotateFileRequest {
+impl fmt::Debug for wire::RotateFileRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RotateFileRequest { (not shown) }")
     }
@@ -222,21 +223,21 @@ mod tests {
             format!("{message:?}"),
             format!(
                 "{:?}",
-                v1::PutFile {
+                wire::PutFile {
                     file: None,
                     content: Some(message.clone())
                 }
             ),
             format!(
                 "{:?}",
-                v1::CreateFileRequest {
+                wire::CreateFileRequest {
                     content: bytes.clone(),
                     ..v1::CreateFileRequest::default()
                 }
             ),
             format!(
                 "{:?}",
-                v1::RotateFileRequest {
+                wire::RotateFileRequest {
                     content: bytes.clone(),
                     ..v1::RotateFileRequest::default()
                 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::WireError;
 use super::field::optional;
-use super::{WireError, v1};
 use crate::spec::{CgroupChange, CgroupOptions, IoControl, Namespaces, ResourceChange, Swap};
+use crate::wire;
 
-impl From<&Namespaces> for v1::Namespaces {
+impl From<&Namespaces> for wire::Namespaces {
     fn from(namespaces: &Namespaces) -> Self {
         Self {
             pid: namespaces.pid.to_string(),
@@ -16,10 +17,10 @@ impl From<&Namespaces> for v1::Namespaces {
     }
 }
 
-impl TryFrom<v1::Namespaces> for Namespaces {
+impl TryFrom<wire::Namespaces> for Namespaces {
     type Error = WireError;
 
-    fn try_from(from: v1::Namespaces) -> Result<Self, WireError> {
+    fn try_from(from: wire::Namespaces) -> Result<Self, WireError> {
         let wrong = |field: &'static str| move |reason: String| WireError::new(field, reason);
         Ok(Self {
             pid: from.pid.parse().map_err(wrong("pid"))?,
@@ -31,24 +32,26 @@ impl TryFrom<v1::Namespaces> for Namespaces {
 
 fn control_number(control: IoControl) -> i32 {
     i32::from(match control {
-        IoControl::Weight => v1::IoControl::Weight,
-        IoControl::ReadBps => v1::IoControl::ReadBps,
-        IoControl::WriteBps => v1::IoControl::WriteBps,
-        IoControl::ReadIops => v1::IoControl::ReadIops,
-        IoControl::WriteIops => v1::IoControl::WriteIops,
+        IoControl::Weight => wire::IoControl::Weight,
+        IoControl::ReadBps => wire::IoControl::ReadBps,
+        IoControl::WriteBps => wire::IoControl::WriteBps,
+        IoControl::ReadIops => wire::IoControl::ReadIops,
+        IoControl::WriteIops => wire::IoControl::WriteIops,
     })
 }
 
-fn disks_out(disks: &BTreeMap<(IoControl, String), u64>) -> Vec<v1::DiskLimit> {
-    let limits = disks.iter().map(|((control, path), value)| v1::DiskLimit {
-        control: control_number(*control),
-        path: path.clone(),
-        value: *value,
-    });
+fn disks_out(disks: &BTreeMap<(IoControl, String), u64>) -> Vec<wire::DiskLimit> {
+    let limits = disks
+        .iter()
+        .map(|((control, path), value)| wire::DiskLimit {
+            control: control_number(*control),
+            path: path.clone(),
+            value: *value,
+        });
     limits.collect()
 }
 
-fn disk_in(from: v1::DiskLimit) -> Result<((IoControl, String), u64), WireError> {
+fn disk_in(from: wire::DiskLimit) -> Result<((IoControl, String), u64), WireError> {
     let control = IoControl::ALL
         .into_iter()
         .find(|it| control_number(*it) == from.control);
@@ -56,7 +59,7 @@ fn disk_in(from: v1::DiskLimit) -> Result<((IoControl, String), u64), WireError>
     Ok(((control, from.path), from.value))
 }
 
-impl From<&CgroupOptions> for v1::CgroupOptions {
+impl From<&CgroupOptions> for wire::CgroupOptions {
     fn from(options: &CgroupOptions) -> Self {
         Self {
             cpu_shares: Some(options.cpu_shares),
@@ -75,10 +78,10 @@ impl From<&CgroupOptions> for v1::CgroupOptions {
     }
 }
 
-impl TryFrom<v1::CgroupOptions> for CgroupOptions {
+impl TryFrom<wire::CgroupOptions> for CgroupOptions {
     type Error = WireError;
 
-    fn try_from(from: v1::CgroupOptions) -> Result<Self, WireError> {
+    fn try_from(from: wire::CgroupOptions) -> Result<Self, WireError> {
         let mut options = Self {
             swap: from.swap.map(Swap::from_number),
             ..Self::default()
@@ -88,7 +91,7 @@ impl TryFrom<v1::CgroupOptions> for CgroupOptions {
     }
 }
 
-impl From<&CgroupChange> for v1::CgroupOptions {
+impl From<&CgroupChange> for wire::CgroupOptions {
     fn from(change: &CgroupChange) -> Self {
         Self {
             cpu_shares: change.cpu_shares,
@@ -105,10 +108,10 @@ impl From<&CgroupChange> for v1::CgroupOptions {
     }
 }
 
-impl TryFrom<v1::CgroupOptions> for CgroupChange {
+impl TryFrom<wire::CgroupOptions> for CgroupChange {
     type Error = WireError;
 
-    fn try_from(from: v1::CgroupOptions) -> Result<Self, WireError> {
+    fn try_from(from: wire::CgroupOptions) -> Result<Self, WireError> {
         Ok(Self {
             cpu_shares: from.cpu_shares,
             cpu_period: from.cpu_period,
@@ -127,7 +130,7 @@ impl TryFrom<v1::CgroupOptions> for CgroupChange {
     }
 }
 
-impl From<&ResourceChange> for v1::ResourceChange {
+impl From<&ResourceChange> for wire::ResourceChange {
     fn from(change: &ResourceChange) -> Self {
         Self {
             memory: change.memory,
@@ -140,10 +143,10 @@ impl From<&ResourceChange> for v1::ResourceChange {
     }
 }
 
-impl TryFrom<v1::ResourceChange> for ResourceChange {
+impl TryFrom<wire::ResourceChange> for ResourceChange {
     type Error = WireError;
 
-    fn try_from(from: v1::ResourceChange) -> Result<Self, WireError> {
+    fn try_from(from: wire::ResourceChange) -> Result<Self, WireError> {
         Ok(Self {
             memory: from.memory,
             memory_reservation: from.memory_reservation,

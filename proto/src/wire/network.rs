@@ -1,11 +1,12 @@
 //! Wire conversions for networks and their specs.
 
 use super::field::{bytes, id, ids, ipv4, list, message, number, optional};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::network::{KeySlot, Network, NetworkHealth, NetworkSpec, WireguardKey};
 use crate::time::WallTime;
+use crate::wire;
 
-impl From<&NetworkSpec> for v1::NetworkSpec {
+impl From<&NetworkSpec> for wire::NetworkSpec {
     fn from(spec: &NetworkSpec) -> Self {
         Self {
             name: spec.name.clone(),
@@ -22,10 +23,10 @@ impl From<&NetworkSpec> for v1::NetworkSpec {
     }
 }
 
-impl TryFrom<v1::NetworkSpec> for NetworkSpec {
+impl TryFrom<wire::NetworkSpec> for NetworkSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkSpec) -> Result<Self, WireError> {
         Ok(Self {
             name: from.name,
             labels: from.labels,
@@ -44,7 +45,7 @@ impl TryFrom<v1::NetworkSpec> for NetworkSpec {
     }
 }
 
-impl From<&Network> for v1::Network {
+impl From<&Network> for wire::Network {
     fn from(network: &Network) -> Self {
         Self {
             id: network.id.to_bytes(),
@@ -59,10 +60,10 @@ impl From<&Network> for v1::Network {
     }
 }
 
-impl TryFrom<v1::Network> for Network {
+impl TryFrom<wire::Network> for Network {
     type Error = WireError;
 
-    fn try_from(from: v1::Network) -> Result<Self, WireError> {
+    fn try_from(from: wire::Network) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
@@ -76,7 +77,7 @@ impl TryFrom<v1::Network> for Network {
     }
 }
 
-impl From<&NetworkHealth> for v1::NetworkHealth {
+impl From<&NetworkHealth> for wire::NetworkHealth {
     fn from(health: &NetworkHealth) -> Self {
         Self {
             fault: health.fault.clone(),
@@ -90,10 +91,10 @@ impl From<&NetworkHealth> for v1::NetworkHealth {
     }
 }
 
-impl TryFrom<v1::NetworkHealth> for NetworkHealth {
+impl TryFrom<wire::NetworkHealth> for NetworkHealth {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkHealth) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkHealth) -> Result<Self, WireError> {
         Ok(Self {
             fault: from.fault,
             repaired: from.repaired,
@@ -106,7 +107,7 @@ impl TryFrom<v1::NetworkHealth> for NetworkHealth {
     }
 }
 
-impl From<&WireguardKey> for v1::WireguardKey {
+impl From<&WireguardKey> for wire::WireguardKey {
     fn from(key: &WireguardKey) -> Self {
         Self {
             public: key.public.to_vec(),
@@ -115,10 +116,10 @@ impl From<&WireguardKey> for v1::WireguardKey {
     }
 }
 
-impl TryFrom<v1::WireguardKey> for WireguardKey {
+impl TryFrom<wire::WireguardKey> for WireguardKey {
     type Error = WireError;
 
-    fn try_from(from: v1::WireguardKey) -> Result<Self, WireError> {
+    fn try_from(from: wire::WireguardKey) -> Result<Self, WireError> {
         Ok(Self {
             public: bytes(&from.public, "public")?,
             slot: match from.second_port {

@@ -5,15 +5,16 @@ use std::net::SocketAddr;
 use super::field::{
     address, address_bytes, bytes, enumeration, id, list, message, network_port, number, optional,
 };
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::ids::RaftId;
 use crate::network::NetworkHealth;
 use crate::node::{
     ManagerStatus, Node, NodeDescription, NodeMembership, NodeSpec, NodeStatus, PACED_SUFFIX, Roots,
 };
 use crate::time::{ClusterTime, WallTime};
+use crate::wire;
 
-impl From<&Node> for v1::Node {
+impl From<&Node> for wire::Node {
     fn from(node: &Node) -> Self {
         Self {
             id: node.id.to_bytes(),
@@ -29,10 +30,10 @@ impl From<&Node> for v1::Node {
     }
 }
 
-impl TryFrom<v1::Node> for Node {
+impl TryFrom<wire::Node> for Node {
     type Error = WireError;
 
-    fn try_from(from: v1::Node) -> Result<Self, WireError> {
+    fn try_from(from: wire::Node) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
@@ -47,51 +48,51 @@ impl TryFrom<v1::Node> for Node {
     }
 }
 
-impl From<NodeMembership> for v1::Place {
+impl From<NodeMembership> for wire::Place {
     fn from(place: NodeMembership) -> Self {
         Self {
-            role: v1::Role::from(place.role).into(),
+            role: wire::Role::from(place.role).into(),
             raft: place.raft.map(|raft| raft.0),
         }
     }
 }
 
-impl TryFrom<v1::Place> for NodeMembership {
+impl TryFrom<wire::Place> for NodeMembership {
     type Error = WireError;
 
-    fn try_from(from: v1::Place) -> Result<Self, WireError> {
+    fn try_from(from: wire::Place) -> Result<Self, WireError> {
         Ok(Self {
-            role: enumeration::<v1::Role, _>(from.role, "role")?,
+            role: enumeration::<wire::Role, _>(from.role, "role")?,
             raft: from.raft.map(RaftId),
         })
     }
 }
 
-impl From<&NodeSpec> for v1::NodeSpec {
+impl From<&NodeSpec> for wire::NodeSpec {
     fn from(spec: &NodeSpec) -> Self {
         Self {
             name: spec.name.clone(),
             labels: spec.labels.clone(),
-            role: v1::Role::from(spec.role).into(),
-            availability: v1::Availability::from(spec.availability).into(),
+            role: wire::Role::from(spec.role).into(),
+            availability: wire::Availability::from(spec.availability).into(),
         }
     }
 }
 
-impl TryFrom<v1::NodeSpec> for NodeSpec {
+impl TryFrom<wire::NodeSpec> for NodeSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::NodeSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::NodeSpec) -> Result<Self, WireError> {
         Ok(Self {
             name: from.name,
             labels: from.labels,
-            role: enumeration::<v1::Role, _>(from.role, "role")?,
-            availability: enumeration::<v1::Availability, _>(from.availability, "availability")?,
+            role: enumeration::<wire::Role, _>(from.role, "role")?,
+            availability: enumeration::<wire::Availability, _>(from.availability, "availability")?,
         })
     }
 }
 
-impl From<&NodeDescription> for v1::NodeDescription {
+impl From<&NodeDescription> for wire::NodeDescription {
     fn from(description: &NodeDescription) -> Self {
         Self {
             hostname: description.hostname.clone(),
@@ -114,10 +115,10 @@ impl From<&NodeDescription> for v1::NodeDescription {
     }
 }
 
-impl TryFrom<v1::NodeDescription> for NodeDescription {
+impl TryFrom<wire::NodeDescription> for NodeDescription {
     type Error = WireError;
 
-    fn try_from(from: v1::NodeDescription) -> Result<Self, WireError> {
+    fn try_from(from: wire::NodeDescription) -> Result<Self, WireError> {
         Ok(Self {
             hostname: from.hostname,
             os: from.os,
@@ -141,7 +142,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
     }
 }
 
-impl From<Roots> for v1::Roots {
+impl From<Roots> for wire::Roots {
     fn from(roots: Roots) -> Self {
         Self {
             issuer: roots.issuer.to_vec(),
@@ -150,10 +151,10 @@ impl From<Roots> for v1::Roots {
     }
 }
 
-impl TryFrom<v1::Roots> for Roots {
+impl TryFrom<wire::Roots> for Roots {
     type Error = WireError;
 
-    fn try_from(from: v1::Roots) -> Result<Self, WireError> {
+    fn try_from(from: wire::Roots) -> Result<Self, WireError> {
         Ok(Self {
             issuer: bytes(&from.issuer, "issuer")?,
             trusted: bytes(&from.trusted, "trusted")?,
@@ -161,10 +162,10 @@ impl TryFrom<v1::Roots> for Roots {
     }
 }
 
-impl From<&NodeStatus> for v1::NodeStatus {
+impl From<&NodeStatus> for wire::NodeStatus {
     fn from(status: &NodeStatus) -> Self {
         Self {
-            state: v1::NodeState::from(status.state).into(),
+            state: wire::NodeState::from(status.state).into(),
             since_ms: status.since.millis(),
             message: status.message.clone(),
             // Not written where the message says it: an older manager would drop the field.
@@ -173,12 +174,12 @@ impl From<&NodeStatus> for v1::NodeStatus {
     }
 }
 
-impl TryFrom<v1::NodeStatus> for NodeStatus {
+impl TryFrom<wire::NodeStatus> for NodeStatus {
     type Error = WireError;
 
-    fn try_from(from: v1::NodeStatus) -> Result<Self, WireError> {
+    fn try_from(from: wire::NodeStatus) -> Result<Self, WireError> {
         Ok(Self {
-            state: enumeration::<v1::NodeState, _>(from.state, "state")?,
+            state: enumeration::<wire::NodeState, _>(from.state, "state")?,
             since: ClusterTime::from_millis(from.since_ms),
             paced: from.paced || from.message.ends_with(PACED_SUFFIX),
             message: from.message,
@@ -186,7 +187,7 @@ impl TryFrom<v1::NodeStatus> for NodeStatus {
     }
 }
 
-impl From<&ManagerStatus> for v1::ManagerStatus {
+impl From<&ManagerStatus> for wire::ManagerStatus {
     fn from(status: &ManagerStatus) -> Self {
         Self {
             raft: status.raft.0,
@@ -195,10 +196,10 @@ impl From<&ManagerStatus> for v1::ManagerStatus {
     }
 }
 
-impl TryFrom<v1::ManagerStatus> for ManagerStatus {
+impl TryFrom<wire::ManagerStatus> for ManagerStatus {
     type Error = WireError;
 
-    fn try_from(from: v1::ManagerStatus) -> Result<Self, WireError> {
+    fn try_from(from: wire::ManagerStatus) -> Result<Self, WireError> {
         Ok(Self {
             raft: RaftId(from.raft),
             address: message::<_, SocketAddr>(from.address, "address")?,

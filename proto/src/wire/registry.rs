@@ -3,12 +3,13 @@
 use std::fmt;
 use std::sync::Arc;
 
-use super::{WireError, v1};
+use super::WireError;
 use crate::image::RegistryAuth;
 use crate::login::{Login, Logins};
 use crate::service::Service;
+use crate::wire;
 
-impl From<&RegistryAuth> for v1::RegistryAuth {
+impl From<&RegistryAuth> for wire::RegistryAuth {
     fn from(auth: &RegistryAuth) -> Self {
         Self {
             username: auth.username.clone(),
@@ -18,8 +19,8 @@ impl From<&RegistryAuth> for v1::RegistryAuth {
     }
 }
 
-impl From<v1::RegistryAuth> for RegistryAuth {
-    fn from(from: v1::RegistryAuth) -> Self {
+impl From<wire::RegistryAuth> for RegistryAuth {
+    fn from(from: wire::RegistryAuth) -> Self {
         Self {
             username: from.username,
             password: from.password,
@@ -28,7 +29,7 @@ impl From<v1::RegistryAuth> for RegistryAuth {
     }
 }
 
-impl fmt::Debug for v1::RegistryAuth {
+impl fmt::Debug for wire::RegistryAuth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("RegistryAuth { (not shown) }")
     }
@@ -36,8 +37,8 @@ impl fmt::Debug for v1::RegistryAuth {
 
 /// Encodes a service with its registry credentials, for the Raft log and snapshots, which are encrypted. `From` omits
 /// them.
-pub fn with_auth(service: &Service) -> v1::Service {
-    v1::Service {
+pub fn with_auth(service: &Service) -> wire::Service {
+    wire::Service {
         registry_auth: service
             .logins
             .of(&service.spec.task.container.image.name)
@@ -46,7 +47,7 @@ pub fn with_auth(service: &Service) -> v1::Service {
             .logins
             .by_registry
             .iter()
-            .map(|(registry, login)| v1::RegistryLogin {
+            .map(|(registry, login)| wire::RegistryLogin {
                 registry: registry.clone(),
                 now: Some(login.now.as_ref().into()),
                 before: login.before.as_deref().map(Into::into),
@@ -60,8 +61,8 @@ pub fn with_auth(service: &Service) -> v1::Service {
 /// `image`.
 pub(super) fn logins(
     image: &str,
-    alone: Option<v1::RegistryAuth>,
-    all: Vec<v1::RegistryLogin>,
+    alone: Option<wire::RegistryAuth>,
+    all: Vec<wire::RegistryLogin>,
 ) -> Result<Logins, WireError> {
     let mut logins = Logins::default();
     if let Some(alone) = alone.filter(|_| all.is_empty()) {
@@ -94,7 +95,7 @@ mod tests {
         let image = service.spec.task.container.image.name.clone();
         service.logins.give(&image, auth.clone());
         // What a release wrote that knew no more.
-        let alone = v1::Service {
+        let alone = wire::Service {
             logins: Vec::new(),
             ..with_auth(&service)
         };
@@ -106,7 +107,7 @@ mod tests {
         service.logins.give(&image, other.clone());
         service.logins.give("other.lan/app", other);
         assert_eq!(Service::try_from(with_auth(&service)).unwrap(), service);
-        let shown = v1::Service::from(&service);
+        let shown = wire::Service::from(&service);
         assert_eq!((shown.registry_auth, shown.logins), (None, Vec::new()));
         for text in [format!("{service:?}"), format!("{:?}", with_auth(&service))] {
             assert!(!text.contains("sesame") && !text.contains("open"), "{text}");

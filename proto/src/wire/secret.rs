@@ -2,15 +2,15 @@
 
 use std::fmt;
 
-use super::{successor, v1};
+use crate::wire;
 
-impl fmt::Debug for v1::Authority {
+impl fmt::Debug for wire::Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Authority { key: (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::BuildOptions {
+impl fmt::Debug for wire::BuildOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("BuildOptions")
             .field("tags", &self.tags)
@@ -18,13 +18,13 @@ impl fmt::Debug for v1::BuildOptions {
     }
 }
 
-impl fmt::Debug for v1::JoinSecrets {
+impl fmt::Debug for wire::JoinSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinSecrets { (not shown) }")
     }
 }
 
-impl fmt::Debug for v1::JoinRequest {
+impl fmt::Debug for wire::JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
             .field("hostname", &self.hostname)
@@ -33,7 +33,7 @@ impl fmt::Debug for v1::JoinRequest {
     }
 }
 
-impl fmt::Debug for successor::JoinRequest {
+impl fmt::Debug for wire::JoinRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("JoinRequest")
             .field("hostname", &self.hostname)

@@ -6,14 +6,15 @@ use std::sync::Arc;
 
 use super::field::{enumeration, id, ipv4, list, message, number, optional};
 use super::registry::logins;
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::ids::NetworkId;
 use crate::service::{PortBinding, PreUpdateJob, Rebalance, Revision, Service, TaskMove, Update};
 use crate::spec::{ServiceSpec, TaskSpec};
 use crate::task::Slot;
 use crate::time::{ClusterTime, WallTime};
+use crate::wire;
 
-impl From<&Service> for v1::Service {
+impl From<&Service> for wire::Service {
     fn from(service: &Service) -> Self {
         Self {
             id: service.id.to_bytes(),
@@ -47,11 +48,11 @@ impl From<&Service> for v1::Service {
     }
 }
 
-impl TryFrom<v1::Service> for Service {
+impl TryFrom<wire::Service> for Service {
     type Error = WireError;
 
-    fn try_from(from: v1::Service) -> Result<Self, WireError> {
-        let template = |(revision, spec): (u64, v1::TaskSpec)| {
+    fn try_from(from: wire::Service) -> Result<Self, WireError> {
+        let template = |(revision, spec): (u64, wire::TaskSpec)| {
             let spec = TaskSpec::try_from(spec)
                 .map_err(|error| error.within(format_args!("templates[{revision}]")))?;
             Ok((revision, Arc::new(spec)))
@@ -99,9 +100,9 @@ impl TryFrom<v1::Service> for Service {
     }
 }
 
-impl From<&Rebalance> for v1::Rebalance {
+impl From<&Rebalance> for wire::Rebalance {
     fn from(rebalance: &Rebalance) -> Self {
-        let message = |it: &TaskMove| v1::TaskMove {
+        let message = |it: &TaskMove| wire::TaskMove {
             task: it.task.to_bytes(),
             to: it.to.to_bytes(),
         };
@@ -114,10 +115,10 @@ impl From<&Rebalance> for v1::Rebalance {
     }
 }
 
-impl TryFrom<v1::Rebalance> for Rebalance {
+impl TryFrom<wire::Rebalance> for Rebalance {
     type Error = WireError;
 
-    fn try_from(from: v1::Rebalance) -> Result<Self, WireError> {
+    fn try_from(from: wire::Rebalance) -> Result<Self, WireError> {
         Ok(Self {
             waiting: list(from.waiting, "waiting")?,
             active: list(from.active, "active")?,
@@ -127,10 +128,10 @@ impl TryFrom<v1::Rebalance> for Rebalance {
     }
 }
 
-impl TryFrom<v1::TaskMove> for TaskMove {
+impl TryFrom<wire::TaskMove> for TaskMove {
     type Error = WireError;
 
-    fn try_from(from: v1::TaskMove) -> Result<Self, WireError> {
+    fn try_from(from: wire::TaskMove) -> Result<Self, WireError> {
         Ok(Self {
             task: id(&from.task, "task")?,
             to: id(&from.to, "to")?,
@@ -138,7 +139,7 @@ impl TryFrom<v1::TaskMove> for TaskMove {
     }
 }
 
-impl From<&Revision> for v1::Revision {
+impl From<&Revision> for wire::Revision {
     fn from(revision: &Revision) -> Self {
         Self {
             number: revision.number,
@@ -151,10 +152,10 @@ impl From<&Revision> for v1::Revision {
     }
 }
 
-impl TryFrom<v1::Revision> for Revision {
+impl TryFrom<wire::Revision> for Revision {
     type Error = WireError;
 
-    fn try_from(from: v1::Revision) -> Result<Self, WireError> {
+    fn try_from(from: wire::Revision) -> Result<Self, WireError> {
         Ok(Self {
             number: from.number,
             spec: Arc::new(message(from.spec, "spec")?),
@@ -166,11 +167,11 @@ impl TryFrom<v1::Revision> for Revision {
     }
 }
 
-impl From<&Update> for v1::Update {
+impl From<&Update> for wire::Update {
     fn from(update: &Update) -> Self {
         let slots = |slots: &BTreeSet<Slot>| slots.iter().map(|slot| (*slot).into()).collect();
         Self {
-            state: v1::UpdateState::from(update.state).into(),
+            state: wire::UpdateState::from(update.state).into(),
             from: update.from,
             to: update.to,
             started_ms: update.started.unix_millis(),
@@ -181,7 +182,7 @@ impl From<&Update> for v1::Update {
             replacing: slots(&update.replacing),
             failed: slots(&update.failed),
             canary: update.canary,
-            before: update.before.map(|before| v1::Before {
+            before: update.before.map(|before| wire::Before {
                 job: before.job.to_bytes(),
                 done: before.done,
             }),
@@ -189,10 +190,10 @@ impl From<&Update> for v1::Update {
     }
 }
 
-impl TryFrom<v1::Before> for PreUpdateJob {
+impl TryFrom<wire::Before> for PreUpdateJob {
     type Error = WireError;
 
-    fn try_from(from: v1::Before) -> Result<Self, WireError> {
+    fn try_from(from: wire::Before) -> Result<Self, WireError> {
         Ok(Self {
             job: id(&from.job, "job")?,
             done: from.done,
@@ -200,12 +201,12 @@ impl TryFrom<v1::Before> for PreUpdateJob {
     }
 }
 
-impl TryFrom<v1::Update> for Update {
+impl TryFrom<wire::Update> for Update {
     type Error = WireError;
 
-    fn try_from(from: v1::Update) -> Result<Self, WireError> {
+    fn try_from(from: wire::Update) -> Result<Self, WireError> {
         Ok(Self {
-            state: enumeration::<v1::UpdateState, _>(from.state, "state")?,
+            state: enumeration::<wire::UpdateState, _>(from.state, "state")?,
             from: from.from,
             to: from.to,
             started: WallTime::from_unix_millis(from.started_ms),
@@ -221,15 +222,15 @@ impl TryFrom<v1::Update> for Update {
     }
 }
 
-pub(super) fn network_address(network: NetworkId, address: Ipv4Addr) -> v1::NetworkAddress {
-    v1::NetworkAddress {
+pub(super) fn network_address(network: NetworkId, address: Ipv4Addr) -> wire::NetworkAddress {
+    wire::NetworkAddress {
         network: network.to_bytes(),
         address: address.octets().to_vec(),
     }
 }
 
 pub(super) fn read_network_address(
-    from: &v1::NetworkAddress,
+    from: &wire::NetworkAddress,
 ) -> Result<(NetworkId, Ipv4Addr), WireError> {
     Ok((
         id(&from.network, "network")?,
@@ -237,26 +238,26 @@ pub(super) fn read_network_address(
     ))
 }
 
-impl From<&PortBinding> for v1::PortBinding {
+impl From<&PortBinding> for wire::PortBinding {
     fn from(port: &PortBinding) -> Self {
         Self {
-            protocol: v1::Protocol::from(port.protocol).into(),
+            protocol: wire::Protocol::from(port.protocol).into(),
             target: u32::from(port.target),
             published: u32::from(port.published),
-            mode: v1::PublishMode::from(port.mode).into(),
+            mode: wire::PublishMode::from(port.mode).into(),
         }
     }
 }
 
-impl TryFrom<v1::PortBinding> for PortBinding {
+impl TryFrom<wire::PortBinding> for PortBinding {
     type Error = WireError;
 
-    fn try_from(from: v1::PortBinding) -> Result<Self, WireError> {
+    fn try_from(from: wire::PortBinding) -> Result<Self, WireError> {
         Ok(Self {
-            protocol: enumeration::<v1::Protocol, _>(from.protocol, "protocol")?,
+            protocol: enumeration::<wire::Protocol, _>(from.protocol, "protocol")?,
             target: number(from.target, "target")?,
             published: number(from.published, "published")?,
-            mode: enumeration::<v1::PublishMode, _>(from.mode, "mode")?,
+            mode: enumeration::<wire::PublishMode, _>(from.mode, "mode")?,
         })
     }
 }

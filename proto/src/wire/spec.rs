@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::field::{digest, enumeration, id, list, message, millis, number, optional};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::constraint::{Constraint, Key};
 use crate::image::{Image, ImageRef};
 use crate::resources::{Limits, Resources};
@@ -11,8 +11,9 @@ use crate::spec::{
     Autoscale, Echo, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
     ServiceSpec, TaskSpec, UpdateConfig,
 };
+use crate::wire;
 
-impl From<&ServiceSpec> for v1::ServiceSpec {
+impl From<&ServiceSpec> for wire::ServiceSpec {
     fn from(spec: &ServiceSpec) -> Self {
         Self {
             name: spec.name.clone(),
@@ -21,7 +22,7 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
             autoscale: spec.autoscale.map(Into::into),
             task: Some((&spec.task).into()),
             ports: spec.ports.iter().map(Into::into).collect(),
-            endpoint: Some(v1::EndpointMode::from(spec.endpoint).into()),
+            endpoint: Some(wire::EndpointMode::from(spec.endpoint).into()),
             update: Some((&spec.update).into()),
             rollback: Some((&spec.rollback).into()),
             lost_after_ms: spec.lost_after.map(millis),
@@ -32,14 +33,14 @@ impl From<&ServiceSpec> for v1::ServiceSpec {
     }
 }
 
-impl TryFrom<v1::ServiceSpec> for ServiceSpec {
+impl TryFrom<wire::ServiceSpec> for ServiceSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::ServiceSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::ServiceSpec) -> Result<Self, WireError> {
         let mode = from.mode.ok_or_else(|| WireError::missing("mode"))?;
         let endpoint = from
             .endpoint
-            .map(|mode| enumeration::<v1::EndpointMode, _>(mode, "endpoint"));
+            .map(|mode| enumeration::<wire::EndpointMode, _>(mode, "endpoint"));
         Ok(Self {
             name: from.name,
             labels: from.labels,
@@ -58,7 +59,7 @@ impl TryFrom<v1::ServiceSpec> for ServiceSpec {
     }
 }
 
-impl From<Autoscale> for v1::Autoscale {
+impl From<Autoscale> for wire::Autoscale {
     fn from(from: Autoscale) -> Self {
         Self {
             min: from.min,
@@ -69,8 +70,8 @@ impl From<Autoscale> for v1::Autoscale {
     }
 }
 
-impl From<v1::Autoscale> for Autoscale {
-    fn from(from: v1::Autoscale) -> Self {
+impl From<wire::Autoscale> for Autoscale {
+    fn from(from: wire::Autoscale) -> Self {
         let window = Duration::from_millis(from.window_ms);
         Self {
             min: from.min,
@@ -81,88 +82,88 @@ impl From<v1::Autoscale> for Autoscale {
     }
 }
 
-impl From<&Echo> for v1::Echo {
+impl From<&Echo> for wire::Echo {
     fn from(echo: &Echo) -> Self {
         let Echo { written, applied } = echo.clone();
         Self { written, applied }
     }
 }
 
-impl From<v1::Echo> for Echo {
-    fn from(v1::Echo { written, applied }: v1::Echo) -> Self {
+impl From<wire::Echo> for Echo {
+    fn from(wire::Echo { written, applied }: wire::Echo) -> Self {
         Self { written, applied }
     }
 }
 
-impl From<Mode> for v1::service_spec::Mode {
+impl From<Mode> for wire::service_spec::Mode {
     fn from(mode: Mode) -> Self {
         match mode {
-            Mode::Replicated { replicas } => Self::Replicated(v1::Replicated { replicas }),
-            Mode::Global => Self::Global(v1::Global {}),
+            Mode::Replicated { replicas } => Self::Replicated(wire::Replicated { replicas }),
+            Mode::Global => Self::Global(wire::Global {}),
             Mode::ReplicatedJob {
                 total,
                 max_concurrent,
-            } => Self::ReplicatedJob(v1::ReplicatedJob {
+            } => Self::ReplicatedJob(wire::ReplicatedJob {
                 total,
                 max_concurrent,
             }),
-            Mode::GlobalJob => Self::GlobalJob(v1::GlobalJob {}),
+            Mode::GlobalJob => Self::GlobalJob(wire::GlobalJob {}),
         }
     }
 }
 
-impl From<v1::service_spec::Mode> for Mode {
-    fn from(mode: v1::service_spec::Mode) -> Self {
-        use v1::service_spec::Mode as Wire;
+impl From<wire::service_spec::Mode> for Mode {
+    fn from(mode: wire::service_spec::Mode) -> Self {
+        use wire::service_spec::Mode as Wire;
         match mode {
-            Wire::Replicated(v1::Replicated { replicas }) => Self::Replicated { replicas },
-            Wire::Global(v1::Global {}) => Self::Global,
-            Wire::ReplicatedJob(v1::ReplicatedJob {
+            Wire::Replicated(wire::Replicated { replicas }) => Self::Replicated { replicas },
+            Wire::Global(wire::Global {}) => Self::Global,
+            Wire::ReplicatedJob(wire::ReplicatedJob {
                 total,
                 max_concurrent,
             }) => Self::ReplicatedJob {
                 total,
                 max_concurrent,
             },
-            Wire::GlobalJob(v1::GlobalJob {}) => Self::GlobalJob,
+            Wire::GlobalJob(wire::GlobalJob {}) => Self::GlobalJob,
         }
     }
 }
 
-impl From<&UpdateConfig> for v1::UpdateConfig {
+impl From<&UpdateConfig> for wire::UpdateConfig {
     fn from(config: &UpdateConfig) -> Self {
         Self {
             parallelism: config.parallelism,
             delay_ms: millis(config.delay),
-            failure_action: v1::FailureAction::from(config.failure_action).into(),
+            failure_action: wire::FailureAction::from(config.failure_action).into(),
             monitor_ms: millis(config.monitor),
             max_failure_millionths: config.max_failure_millionths,
-            order: v1::UpdateOrder::from(config.order).into(),
+            order: wire::UpdateOrder::from(config.order).into(),
             progress_deadline_ms: config.progress_deadline.map(millis),
         }
     }
 }
 
-impl TryFrom<v1::UpdateConfig> for UpdateConfig {
+impl TryFrom<wire::UpdateConfig> for UpdateConfig {
     type Error = WireError;
 
-    fn try_from(from: v1::UpdateConfig) -> Result<Self, WireError> {
+    fn try_from(from: wire::UpdateConfig) -> Result<Self, WireError> {
         Ok(Self {
             parallelism: from.parallelism,
             delay: Duration::from_millis(from.delay_ms),
-            failure_action: enumeration::<v1::FailureAction, _>(
+            failure_action: enumeration::<wire::FailureAction, _>(
                 from.failure_action,
                 "failure_action",
             )?,
             monitor: Duration::from_millis(from.monitor_ms),
             max_failure_millionths: from.max_failure_millionths,
-            order: enumeration::<v1::UpdateOrder, _>(from.order, "order")?,
+            order: enumeration::<wire::UpdateOrder, _>(from.order, "order")?,
             progress_deadline: from.progress_deadline_ms.map(Duration::from_millis),
         })
     }
 }
 
-impl From<&TaskSpec> for v1::TaskSpec {
+impl From<&TaskSpec> for wire::TaskSpec {
     fn from(spec: &TaskSpec) -> Self {
         Self {
             container: Some((&spec.container).into()),
@@ -182,10 +183,10 @@ impl From<&TaskSpec> for v1::TaskSpec {
     }
 }
 
-impl TryFrom<v1::TaskSpec> for TaskSpec {
+impl TryFrom<wire::TaskSpec> for TaskSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::TaskSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::TaskSpec) -> Result<Self, WireError> {
         Ok(Self {
             container: message(from.container, "container")?,
             limits: message(from.limits, "limits")?,
@@ -204,7 +205,7 @@ impl TryFrom<v1::TaskSpec> for TaskSpec {
     }
 }
 
-impl From<&Platform> for v1::Platform {
+impl From<&Platform> for wire::Platform {
     fn from(platform: &Platform) -> Self {
         Self {
             os: platform.os.clone(),
@@ -213,8 +214,8 @@ impl From<&Platform> for v1::Platform {
     }
 }
 
-impl From<v1::Platform> for Platform {
-    fn from(from: v1::Platform) -> Self {
+impl From<wire::Platform> for Platform {
+    fn from(from: wire::Platform) -> Self {
         Self {
             os: from.os,
             arch: from.arch,
@@ -222,7 +223,7 @@ impl From<v1::Platform> for Platform {
     }
 }
 
-impl From<&LogDriver> for v1::LogDriver {
+impl From<&LogDriver> for wire::LogDriver {
     fn from(driver: &LogDriver) -> Self {
         Self {
             name: driver.name.clone(),
@@ -231,8 +232,8 @@ impl From<&LogDriver> for v1::LogDriver {
     }
 }
 
-impl From<v1::LogDriver> for LogDriver {
-    fn from(from: v1::LogDriver) -> Self {
+impl From<wire::LogDriver> for LogDriver {
+    fn from(from: wire::LogDriver) -> Self {
         Self {
             name: from.name,
             options: from.options,
@@ -240,7 +241,7 @@ impl From<v1::LogDriver> for LogDriver {
     }
 }
 
-impl From<&ImageRef> for v1::ImageRef {
+impl From<&ImageRef> for wire::ImageRef {
     fn from(image: &ImageRef) -> Self {
         Self {
             name: image.name.clone(),
@@ -249,10 +250,10 @@ impl From<&ImageRef> for v1::ImageRef {
     }
 }
 
-impl TryFrom<v1::ImageRef> for ImageRef {
+impl TryFrom<wire::ImageRef> for ImageRef {
     type Error = WireError;
 
-    fn try_from(from: v1::ImageRef) -> Result<Self, WireError> {
+    fn try_from(from: wire::ImageRef) -> Result<Self, WireError> {
         Ok(Self {
             name: from.name,
             digest: from
@@ -263,7 +264,7 @@ impl TryFrom<v1::ImageRef> for ImageRef {
     }
 }
 
-impl From<&Image> for v1::Image {
+impl From<&Image> for wire::Image {
     fn from(image: &Image) -> Self {
         Self {
             name: image.name.clone(),
@@ -274,10 +275,10 @@ impl From<&Image> for v1::Image {
     }
 }
 
-impl TryFrom<v1::Image> for Image {
+impl TryFrom<wire::Image> for Image {
     type Error = WireError;
 
-    fn try_from(from: v1::Image) -> Result<Self, WireError> {
+    fn try_from(from: wire::Image) -> Result<Self, WireError> {
         let named_by = from.named_by.map(|bytes| id(&bytes, "named_by"));
         Ok(Self {
             name: from.name,
@@ -288,7 +289,7 @@ impl TryFrom<v1::Image> for Image {
     }
 }
 
-impl From<Resources> for v1::Resources {
+impl From<Resources> for wire::Resources {
     fn from(resources: Resources) -> Self {
         Self {
             nano_cpus: resources.nano_cpus,
@@ -297,10 +298,10 @@ impl From<Resources> for v1::Resources {
     }
 }
 
-impl TryFrom<v1::Resources> for Resources {
+impl TryFrom<wire::Resources> for Resources {
     type Error = WireError;
 
-    fn try_from(from: v1::Resources) -> Result<Self, WireError> {
+    fn try_from(from: wire::Resources) -> Result<Self, WireError> {
         Ok(Self {
             nano_cpus: from.nano_cpus,
             memory: from.memory,
@@ -308,7 +309,7 @@ impl TryFrom<v1::Resources> for Resources {
     }
 }
 
-impl From<Limits> for v1::Limits {
+impl From<Limits> for wire::Limits {
     fn from(limits: Limits) -> Self {
         Self {
             nano_cpus: limits.nano_cpus,
@@ -318,10 +319,10 @@ impl From<Limits> for v1::Limits {
     }
 }
 
-impl TryFrom<v1::Limits> for Limits {
+impl TryFrom<wire::Limits> for Limits {
     type Error = WireError;
 
-    fn try_from(from: v1::Limits) -> Result<Self, WireError> {
+    fn try_from(from: wire::Limits) -> Result<Self, WireError> {
         Ok(Self {
             nano_cpus: from.nano_cpus,
             memory: from.memory,
@@ -330,10 +331,10 @@ impl TryFrom<v1::Limits> for Limits {
     }
 }
 
-impl From<&RestartPolicy> for v1::RestartPolicy {
+impl From<&RestartPolicy> for wire::RestartPolicy {
     fn from(policy: &RestartPolicy) -> Self {
         Self {
-            condition: v1::RestartCondition::from(policy.condition).into(),
+            condition: wire::RestartCondition::from(policy.condition).into(),
             delay_ms: millis(policy.delay),
             max_attempts: policy.max_attempts,
             window_ms: millis(policy.window),
@@ -341,12 +342,12 @@ impl From<&RestartPolicy> for v1::RestartPolicy {
     }
 }
 
-impl TryFrom<v1::RestartPolicy> for RestartPolicy {
+impl TryFrom<wire::RestartPolicy> for RestartPolicy {
     type Error = WireError;
 
-    fn try_from(from: v1::RestartPolicy) -> Result<Self, WireError> {
+    fn try_from(from: wire::RestartPolicy) -> Result<Self, WireError> {
         Ok(Self {
-            condition: enumeration::<v1::RestartCondition, _>(from.condition, "condition")?,
+            condition: enumeration::<wire::RestartCondition, _>(from.condition, "condition")?,
             delay: Duration::from_millis(from.delay_ms),
             max_attempts: from.max_attempts,
             window: Duration::from_millis(from.window_ms),
@@ -354,77 +355,77 @@ impl TryFrom<v1::RestartPolicy> for RestartPolicy {
     }
 }
 
-impl From<&Constraint> for v1::Constraint {
+impl From<&Constraint> for wire::Constraint {
     fn from(constraint: &Constraint) -> Self {
         let (key, label) = key_out(&constraint.key);
         Self {
             key,
             label,
-            operator: v1::ConstraintOperator::from(constraint.operator).into(),
+            operator: wire::ConstraintOperator::from(constraint.operator).into(),
             value: constraint.value.clone(),
             or: constraint.or.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl TryFrom<v1::Constraint> for Constraint {
+impl TryFrom<wire::Constraint> for Constraint {
     type Error = WireError;
 
-    fn try_from(from: v1::Constraint) -> Result<Self, WireError> {
+    fn try_from(from: wire::Constraint) -> Result<Self, WireError> {
         Ok(Self {
             key: key_in(from.key, from.label)?,
-            operator: enumeration::<v1::ConstraintOperator, _>(from.operator, "operator")?,
+            operator: enumeration::<wire::ConstraintOperator, _>(from.operator, "operator")?,
             value: from.value,
             or: list(from.or, "or")?,
         })
     }
 }
 
-impl From<&Key> for v1::Spread {
+impl From<&Key> for wire::Spread {
     fn from(key: &Key) -> Self {
         let (key, label) = key_out(key);
         Self { key, label }
     }
 }
 
-impl TryFrom<v1::Spread> for Key {
+impl TryFrom<wire::Spread> for Key {
     type Error = WireError;
 
-    fn try_from(from: v1::Spread) -> Result<Self, WireError> {
+    fn try_from(from: wire::Spread) -> Result<Self, WireError> {
         key_in(from.key, from.label)
     }
 }
 
 fn key_out(key: &Key) -> (i32, String) {
     let (key, label) = match key {
-        Key::Id => (v1::ConstraintKey::Id, ""),
-        Key::Hostname => (v1::ConstraintKey::Hostname, ""),
-        Key::Ip => (v1::ConstraintKey::Ip, ""),
-        Key::Role => (v1::ConstraintKey::Role, ""),
-        Key::Os => (v1::ConstraintKey::Os, ""),
-        Key::Arch => (v1::ConstraintKey::Arch, ""),
-        Key::Label(label) => (v1::ConstraintKey::Label, label.as_str()),
-        Key::EngineLabel(label) => (v1::ConstraintKey::EngineLabel, label.as_str()),
+        Key::Id => (wire::ConstraintKey::Id, ""),
+        Key::Hostname => (wire::ConstraintKey::Hostname, ""),
+        Key::Ip => (wire::ConstraintKey::Ip, ""),
+        Key::Role => (wire::ConstraintKey::Role, ""),
+        Key::Os => (wire::ConstraintKey::Os, ""),
+        Key::Arch => (wire::ConstraintKey::Arch, ""),
+        Key::Label(label) => (wire::ConstraintKey::Label, label.as_str()),
+        Key::EngineLabel(label) => (wire::ConstraintKey::EngineLabel, label.as_str()),
     };
     (key.into(), label.to_owned())
 }
 
 fn key_in(key: i32, label: String) -> Result<Key, WireError> {
-    Ok(match v1::ConstraintKey::try_from(key) {
-        Ok(v1::ConstraintKey::Id) => Key::Id,
-        Ok(v1::ConstraintKey::Hostname) => Key::Hostname,
-        Ok(v1::ConstraintKey::Ip) => Key::Ip,
-        Ok(v1::ConstraintKey::Role) => Key::Role,
-        Ok(v1::ConstraintKey::Os) => Key::Os,
-        Ok(v1::ConstraintKey::Arch) => Key::Arch,
-        Ok(v1::ConstraintKey::Label) => Key::Label(label),
-        Ok(v1::ConstraintKey::EngineLabel) => Key::EngineLabel(label),
-        Ok(v1::ConstraintKey::Unspecified) => return Err(WireError::new("key", "has no value")),
+    Ok(match wire::ConstraintKey::try_from(key) {
+        Ok(wire::ConstraintKey::Id) => Key::Id,
+        Ok(wire::ConstraintKey::Hostname) => Key::Hostname,
+        Ok(wire::ConstraintKey::Ip) => Key::Ip,
+        Ok(wire::ConstraintKey::Role) => Key::Role,
+        Ok(wire::ConstraintKey::Os) => Key::Os,
+        Ok(wire::ConstraintKey::Arch) => Key::Arch,
+        Ok(wire::ConstraintKey::Label) => Key::Label(label),
+        Ok(wire::ConstraintKey::EngineLabel) => Key::EngineLabel(label),
+        Ok(wire::ConstraintKey::Unspecified) => return Err(WireError::new("key", "has no value")),
         Err(_) => return Err(WireError::new("key", format!("unknown value {key}"))),
     })
 }
 
-impl From<&NetworkUse> for v1::NetworkUse {
+impl From<&NetworkUse> for wire::NetworkUse {
     fn from(used: &NetworkUse) -> Self {
         Self {
             network: used.network.to_bytes(),
@@ -433,10 +434,10 @@ impl From<&NetworkUse> for v1::NetworkUse {
     }
 }
 
-impl TryFrom<v1::NetworkUse> for NetworkUse {
+impl TryFrom<wire::NetworkUse> for NetworkUse {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkUse) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkUse) -> Result<Self, WireError> {
         Ok(Self {
             network: id(&from.network, "network")?,
             aliases: from.aliases,
@@ -444,31 +445,31 @@ impl TryFrom<v1::NetworkUse> for NetworkUse {
     }
 }
 
-impl From<&PortSpec> for v1::PortSpec {
+impl From<&PortSpec> for wire::PortSpec {
     fn from(port: &PortSpec) -> Self {
         Self {
-            protocol: v1::Protocol::from(port.protocol).into(),
+            protocol: wire::Protocol::from(port.protocol).into(),
             target: u32::from(port.target),
             published: port.published.map(u32::from),
             address: port.address.map(super::field::address_bytes),
-            mode: v1::PublishMode::from(port.mode).into(),
+            mode: wire::PublishMode::from(port.mode).into(),
         }
     }
 }
 
-impl TryFrom<v1::PortSpec> for PortSpec {
+impl TryFrom<wire::PortSpec> for PortSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::PortSpec) -> Result<Self, WireError> {
+    fn try_from(from: wire::PortSpec) -> Result<Self, WireError> {
         Ok(Self {
-            protocol: enumeration::<v1::Protocol, _>(from.protocol, "protocol")?,
+            protocol: enumeration::<wire::Protocol, _>(from.protocol, "protocol")?,
             target: number(from.target, "target")?,
             published: from
                 .published
                 .map(|port| number(port, "published"))
                 .transpose()?,
             address: super::field::optional_address(from.address, "address")?,
-            mode: enumeration::<v1::PublishMode, _>(from.mode, "mode")?,
+            mode: enumeration::<wire::PublishMode, _>(from.mode, "mode")?,
         })
     }
 }

@@ -1,10 +1,11 @@
 //! Standalone containers.
 
 use super::endpoint::{links, mac, mac_text};
-use super::{WireError, list, message, number, v1};
+use super::{WireError, list, message, number};
 use crate::standalone::{StandaloneOptions, StandaloneSpec};
+use crate::wire;
 
-impl From<&StandaloneSpec> for v1::StandaloneSpec {
+impl From<&StandaloneSpec> for wire::StandaloneSpec {
     fn from(spec: &StandaloneSpec) -> Self {
         Self {
             task: Some((&spec.task).into()),
@@ -13,10 +14,10 @@ impl From<&StandaloneSpec> for v1::StandaloneSpec {
     }
 }
 
-impl TryFrom<v1::StandaloneSpec> for StandaloneSpec {
+impl TryFrom<wire::StandaloneSpec> for StandaloneSpec {
     type Error = WireError;
 
-    fn try_from(spec: v1::StandaloneSpec) -> Result<Self, WireError> {
+    fn try_from(spec: wire::StandaloneSpec) -> Result<Self, WireError> {
         Ok(Self {
             task: message(spec.task, "task")?,
             options: message(spec.options, "options")?,
@@ -24,7 +25,7 @@ impl TryFrom<v1::StandaloneSpec> for StandaloneSpec {
     }
 }
 
-impl From<&StandaloneOptions> for v1::StandaloneOptions {
+impl From<&StandaloneOptions> for wire::StandaloneOptions {
     fn from(options: &StandaloneOptions) -> Self {
         Self {
             network: options.network.to_string(),
@@ -39,7 +40,7 @@ impl From<&StandaloneOptions> for v1::StandaloneOptions {
             open_stdin: options.open_stdin,
             stdin_once: options.stdin_once,
             written: options.written.clone(),
-            terminal: options.terminal.map(|(rows, columns)| v1::TerminalSize {
+            terminal: options.terminal.map(|(rows, columns)| wire::TerminalSize {
                 rows: rows.into(),
                 columns: columns.into(),
             }),
@@ -61,10 +62,10 @@ impl From<&StandaloneOptions> for v1::StandaloneOptions {
     }
 }
 
-impl TryFrom<v1::StandaloneOptions> for StandaloneOptions {
+impl TryFrom<wire::StandaloneOptions> for StandaloneOptions {
     type Error = WireError;
 
-    fn try_from(options: v1::StandaloneOptions) -> Result<Self, WireError> {
+    fn try_from(options: wire::StandaloneOptions) -> Result<Self, WireError> {
         let terminal = match options.terminal {
             Some(size) => Some((
                 number(size.rows, "terminal.rows")?,

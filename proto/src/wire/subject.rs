@@ -20,7 +20,6 @@ const REQUESTS: &[(&str, Fields)] = include!(concat!(env!("OUT_DIR"), "/subjects
 
 /// What a request acts on. It has no variable, argument, label, option, credential or content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Subject {
     /// Names, paths and switches.
     pub words: Vec<String>,
@@ -91,13 +90,13 @@ mod tests {
     use prost::Message;
 
     use super::*;
-    use crate::wire::v1;
+    use crate::wire;
 
     #[test]
     fn a_subject_has_names_and_no_values() {
-        let secret = v1::CreateFileRequest {
-            kind: v1::FileKind::Secret.into(),
-            spec: Some(v1::FileSpec {
+        let secret = wire::CreateFileRequest {
+            kind: wire::FileKind::Secret.into(),
+            spec: Some(wire::FileSpec {
                 name: "db".into(),
                 ..Default::default()
             }),
@@ -111,13 +110,13 @@ mod tests {
             (["mysql", "-phunter2"], "mysql"),
             (["PW=hunter2 psql", "x"], "PW"),
         ] {
-            let what = Some(v1::exec_input::What::Start(v1::ExecStart {
+            let what = Some(wire::exec_input::What::Start(wire::ExecStart {
                 reference: "db.1".into(),
                 args: args.map(str::to_owned).into(),
                 env: vec!["PW=hunter2".into()],
                 ..Default::default()
             }));
-            let bytes = v1::ExecInput { what }.encode_to_vec();
+            let bytes = wire::ExecInput { what }.encode_to_vec();
             assert_eq!(
                 Subject::of("/skep.v1.Streams/Exec", &bytes).words,
                 ["db.1", program]
@@ -132,7 +131,7 @@ mod tests {
     #[test]
     fn a_dry_run_is_a_preview() {
         for only_try in [false, true] {
-            let request = v1::UpdateServiceRequest {
+            let request = wire::UpdateServiceRequest {
                 only_try,
                 ..Default::default()
             };

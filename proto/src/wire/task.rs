@@ -2,11 +2,12 @@
 
 use super::field::{enumeration, id, list, message};
 use super::service::{network_address, read_network_address};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::task::{Attachment, Slot, Task, TaskStatus};
 use crate::time::{ClusterTime, WallTime};
+use crate::wire;
 
-impl From<&Task> for v1::Task {
+impl From<&Task> for wire::Task {
     fn from(task: &Task) -> Self {
         Self {
             id: task.id.to_bytes(),
@@ -15,7 +16,7 @@ impl From<&Task> for v1::Task {
             template: task.template,
             slot: Some(task.slot.into()),
             node: task.node.map(WireId::to_bytes),
-            desired: v1::TaskState::from(task.desired).into(),
+            desired: wire::TaskState::from(task.desired).into(),
             status: Some((&task.status).into()),
             created_ms: task.created.millis(),
             start_at_ms: task.start_at.map(ClusterTime::millis),
@@ -25,10 +26,10 @@ impl From<&Task> for v1::Task {
     }
 }
 
-impl TryFrom<v1::Task> for Task {
+impl TryFrom<wire::Task> for Task {
     type Error = WireError;
 
-    fn try_from(from: v1::Task) -> Result<Self, WireError> {
+    fn try_from(from: wire::Task) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
@@ -36,7 +37,7 @@ impl TryFrom<v1::Task> for Task {
             template: from.template,
             slot: message(from.slot, "slot")?,
             node: from.node.map(|node| id(&node, "node")).transpose()?,
-            desired: enumeration::<v1::TaskState, _>(from.desired, "desired")?,
+            desired: enumeration::<wire::TaskState, _>(from.desired, "desired")?,
             status: message(from.status, "status")?,
             created: ClusterTime::from_millis(from.created_ms),
             start_at: from.start_at_ms.map(ClusterTime::from_millis),
@@ -46,32 +47,32 @@ impl TryFrom<v1::Task> for Task {
     }
 }
 
-impl From<Slot> for v1::Slot {
+impl From<Slot> for wire::Slot {
     fn from(slot: Slot) -> Self {
         Self {
             place: Some(match slot {
-                Slot::Replica(number) => v1::slot::Place::Replica(number),
-                Slot::Node(node) => v1::slot::Place::Node(node.to_bytes()),
+                Slot::Replica(number) => wire::slot::Place::Replica(number),
+                Slot::Node(node) => wire::slot::Place::Node(node.to_bytes()),
             }),
         }
     }
 }
 
-impl TryFrom<v1::Slot> for Slot {
+impl TryFrom<wire::Slot> for Slot {
     type Error = WireError;
 
-    fn try_from(from: v1::Slot) -> Result<Self, WireError> {
+    fn try_from(from: wire::Slot) -> Result<Self, WireError> {
         match from.place.ok_or_else(|| WireError::missing("place"))? {
-            v1::slot::Place::Replica(number) => Ok(Self::Replica(number)),
-            v1::slot::Place::Node(node) => Ok(Self::Node(id(&node, "node")?)),
+            wire::slot::Place::Replica(number) => Ok(Self::Replica(number)),
+            wire::slot::Place::Node(node) => Ok(Self::Node(id(&node, "node")?)),
         }
     }
 }
 
-impl From<&TaskStatus> for v1::TaskStatus {
+impl From<&TaskStatus> for wire::TaskStatus {
     fn from(status: &TaskStatus) -> Self {
         Self {
-            state: v1::TaskState::from(status.state).into(),
+            state: wire::TaskState::from(status.state).into(),
             at_ms: status.at.unix_millis(),
             message: status.message.clone(),
             error: status.error.clone(),
@@ -81,12 +82,12 @@ impl From<&TaskStatus> for v1::TaskStatus {
     }
 }
 
-impl TryFrom<v1::TaskStatus> for TaskStatus {
+impl TryFrom<wire::TaskStatus> for TaskStatus {
     type Error = WireError;
 
-    fn try_from(from: v1::TaskStatus) -> Result<Self, WireError> {
+    fn try_from(from: wire::TaskStatus) -> Result<Self, WireError> {
         Ok(Self {
-            state: enumeration::<v1::TaskState, _>(from.state, "state")?,
+            state: enumeration::<wire::TaskState, _>(from.state, "state")?,
             at: WallTime::from_unix_millis(from.at_ms),
             message: from.message,
             error: from.error,
@@ -96,16 +97,16 @@ impl TryFrom<v1::TaskStatus> for TaskStatus {
     }
 }
 
-impl From<&Attachment> for v1::NetworkAddress {
+impl From<&Attachment> for wire::NetworkAddress {
     fn from(attachment: &Attachment) -> Self {
         network_address(attachment.network, attachment.address)
     }
 }
 
-impl TryFrom<v1::NetworkAddress> for Attachment {
+impl TryFrom<wire::NetworkAddress> for Attachment {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkAddress) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkAddress) -> Result<Self, WireError> {
         let (network, address) = read_network_address(&from)?;
         Ok(Self { network, address })
     }

@@ -5,8 +5,8 @@ use std::fmt::Debug;
 use proptest::prelude::*;
 use prost::Message;
 
+use super::WireError;
 use super::arbitrary::Generator;
-use super::{WireError, v1};
 use crate::assignment::{Assignment, Report};
 use crate::cluster::Cluster;
 use crate::difference::{Difference, difference};
@@ -16,6 +16,7 @@ use crate::network::Network;
 use crate::node::Node;
 use crate::service::Service;
 use crate::task::Task;
+use crate::wire;
 
 fn round_trip<W, T>(value: &T)
 where
@@ -31,28 +32,28 @@ proptest! {
     #[test]
     fn messages_round_trip(seed: u64) {
         let mut draw = Generator::new(seed);
-        round_trip::<v1::Service, Service>(&draw.service());
-        round_trip::<v1::Task, Task>(&draw.task());
-        round_trip::<v1::Node, Node>(&draw.node());
-        round_trip::<v1::Network, Network>(&draw.network());
-        round_trip::<v1::StoredFile, File>(&draw.stored_file());
-        round_trip::<v1::Cluster, Cluster>(&draw.cluster());
-        round_trip::<v1::Report, Report>(&draw.report());
+        round_trip::<wire::Service, Service>(&draw.service());
+        round_trip::<wire::Task, Task>(&draw.task());
+        round_trip::<wire::Node, Node>(&draw.node());
+        round_trip::<wire::Network, Network>(&draw.network());
+        round_trip::<wire::StoredFile, File>(&draw.stored_file());
+        round_trip::<wire::Cluster, Cluster>(&draw.cluster());
+        round_trip::<wire::Report, Report>(&draw.report());
         let (old, new) = (draw.assignment(), draw.assignment());
-        round_trip::<v1::Assignment, Assignment>(&new);
-        round_trip::<v1::Difference, Difference>(&difference(&old, &new));
+        round_trip::<wire::Assignment, Assignment>(&new);
+        round_trip::<wire::Difference, Difference>(&difference(&old, &new));
     }
 
     #[test]
     fn equal_objects_have_equal_bytes(seed: u64) {
-        let service = |seed| v1::Service::from(&Generator::new(seed).service()).encode_to_vec();
+        let service = |seed| wire::Service::from(&Generator::new(seed).service()).encode_to_vec();
         prop_assert_eq!(service(seed), service(seed));
     }
 }
 
 /// A task whose message `spoil` has changed, read again.
-fn spoilt(spoil: impl FnOnce(&mut v1::Task)) -> Result<Task, WireError> {
-    let mut message = v1::Task::from(&Generator::new(1).task());
+fn spoilt(spoil: impl FnOnce(&mut wire::Task)) -> Result<Task, WireError> {
+    let mut message = wire::Task::from(&Generator::new(1).task());
     spoil(&mut message);
     Task::try_from(message)
 }
@@ -85,7 +86,7 @@ fn a_wrong_field_is_named_with_its_path() {
     let error = spoilt(|task| task.status = None);
     assert_eq!(error, Err(WireError::missing("status")));
     let error = spoilt(|task| {
-        task.attachments = vec![v1::NetworkAddress {
+        task.attachments = vec![wire::NetworkAddress {
             network: vec![0; 16],
             address: vec![0; 5],
         }];
@@ -95,7 +96,7 @@ fn a_wrong_field_is_named_with_its_path() {
 
 #[test]
 fn a_number_that_is_too_large_is_refused() {
-    let mut message = v1::Node::from(&Generator::new(1).node());
+    let mut message = wire::Node::from(&Generator::new(1).node());
     message.number = 65536;
     let error = Node::try_from(message).unwrap_err();
     assert_eq!(error.to_string(), "field number: 65536 is out of range");
@@ -103,7 +104,7 @@ fn a_number_that_is_too_large_is_refused() {
 
 #[test]
 fn secrets_are_not_printed() {
-    let message = v1::Cluster::from(&Generator::new(7).cluster());
+    let message = wire::Cluster::from(&Generator::new(7).cluster());
     let text = format!("{message:?}");
     assert!(text.contains("(not shown)"), "{text}");
     assert!(!text.contains("worker:"), "{text}");
@@ -111,7 +112,7 @@ fn secrets_are_not_printed() {
 
 #[test]
 fn a_cluster_at_a_later_level_is_not_read() {
-    let mut cluster = v1::Cluster::from(&Generator::new(1).cluster());
+    let mut cluster = wire::Cluster::from(&Generator::new(1).cluster());
     cluster.feature_level = KNOWN;
     assert!(Cluster::try_from(cluster.clone()).is_ok());
     cluster.feature_level = KNOWN + 1;
@@ -125,7 +126,7 @@ fn a_cluster_at_a_later_level_is_not_read() {
 
 #[test]
 fn a_task_change_is_barely_larger_than_a_task() {
-    assert!(size_of::<v1::Change>() <= 2 * size_of::<v1::Task>());
+    assert!(size_of::<wire::Change>() <= 2 * size_of::<wire::Task>());
 }
 
 #[test]
@@ -136,13 +137,13 @@ fn a_mass_node_loss_is_read_from_the_field_or_from_the_message_of_an_older_relea
         ("", true, true),
         (PACED_SUFFIX, false, true),
     ] {
-        let stored = v1::NodeStatus {
-            state: v1::NodeState::Down.into(),
+        let stored = wire::NodeStatus {
+            state: wire::NodeState::Down.into(),
             since_ms: 1,
             message: format!("no heartbeat; {message}"),
             paced: field,
         };
         let read = NodeStatus::try_from(stored.clone()).unwrap();
-        assert_eq!((read.paced, v1::NodeStatus::from(&read)), (paced, stored));
+        assert_eq!((read.paced, wire::NodeStatus::from(&read)), (paced, stored));
     }
 }

@@ -1,13 +1,14 @@
 //! Wire conversions for tokens. Their digests are sent only to managers.
 
 use super::field::{digest, id, message, optional};
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::time::WallTime;
 use crate::token::{
     DeployScope, ImagePattern, ReplicaRange, StoredToken, Token, TokenRole, TokenSpec,
 };
+use crate::wire;
 
-impl From<&Token> for v1::Token {
+impl From<&Token> for wire::Token {
     fn from(token: &Token) -> Self {
         Self {
             id: token.id.to_bytes(),
@@ -20,10 +21,10 @@ impl From<&Token> for v1::Token {
     }
 }
 
-impl TryFrom<v1::Token> for Token {
+impl TryFrom<wire::Token> for Token {
     type Error = WireError;
 
-    fn try_from(from: v1::Token) -> Result<Self, WireError> {
+    fn try_from(from: wire::Token) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             version: from.version,
@@ -35,7 +36,7 @@ impl TryFrom<v1::Token> for Token {
     }
 }
 
-impl From<&StoredToken> for v1::StoredToken {
+impl From<&StoredToken> for wire::StoredToken {
     fn from(stored: &StoredToken) -> Self {
         Self {
             token: Some((&stored.token).into()),
@@ -44,10 +45,10 @@ impl From<&StoredToken> for v1::StoredToken {
     }
 }
 
-impl TryFrom<v1::StoredToken> for StoredToken {
+impl TryFrom<wire::StoredToken> for StoredToken {
     type Error = WireError;
 
-    fn try_from(from: v1::StoredToken) -> Result<Self, WireError> {
+    fn try_from(from: wire::StoredToken) -> Result<Self, WireError> {
         Ok(Self {
             token: message(from.token, "token")?,
             digest: digest(&from.digest, "digest")?,
@@ -55,42 +56,42 @@ impl TryFrom<v1::StoredToken> for StoredToken {
     }
 }
 
-impl From<&TokenSpec> for v1::TokenSpec {
+impl From<&TokenSpec> for wire::TokenSpec {
     fn from(spec: &TokenSpec) -> Self {
-        use v1::token_spec::Role;
+        use wire::token_spec::Role;
         Self {
             name: spec.name.clone(),
             role: Some(match &spec.role {
-                TokenRole::Admin => Role::Admin(v1::AdminRole {}),
-                TokenRole::Read => Role::Read(v1::ReadRole {}),
+                TokenRole::Admin => Role::Admin(wire::AdminRole {}),
+                TokenRole::Read => Role::Read(wire::ReadRole {}),
                 TokenRole::Deploy(bounds) => Role::Deploy(bounds.into()),
             }),
         }
     }
 }
 
-impl TryFrom<v1::TokenSpec> for TokenSpec {
+impl TryFrom<wire::TokenSpec> for TokenSpec {
     type Error = WireError;
 
-    fn try_from(from: v1::TokenSpec) -> Result<Self, WireError> {
-        use v1::token_spec::Role;
+    fn try_from(from: wire::TokenSpec) -> Result<Self, WireError> {
+        use wire::token_spec::Role;
         Ok(Self {
             name: from.name,
             role: match from.role.ok_or_else(|| WireError::missing("role"))? {
-                Role::Admin(v1::AdminRole {}) => TokenRole::Admin,
-                Role::Read(v1::ReadRole {}) => TokenRole::Read,
+                Role::Admin(wire::AdminRole {}) => TokenRole::Admin,
+                Role::Read(wire::ReadRole {}) => TokenRole::Read,
                 Role::Deploy(bounds) => TokenRole::Deploy(message(Some(bounds), "role.deploy")?),
             },
         })
     }
 }
 
-impl From<&DeployScope> for v1::DeployRole {
+impl From<&DeployScope> for wire::DeployRole {
     fn from(bounds: &DeployScope) -> Self {
         Self {
             services: bounds.services.iter().cloned().collect(),
             images: bounds.images.iter().map(ToString::to_string).collect(),
-            replicas: bounds.replicas.map(|range| v1::ReplicaRange {
+            replicas: bounds.replicas.map(|range| wire::ReplicaRange {
                 least: range.least,
                 most: range.most,
             }),
@@ -99,10 +100,10 @@ impl From<&DeployScope> for v1::DeployRole {
     }
 }
 
-impl TryFrom<v1::DeployRole> for DeployScope {
+impl TryFrom<wire::DeployRole> for DeployScope {
     type Error = WireError;
 
-    fn try_from(from: v1::DeployRole) -> Result<Self, WireError> {
+    fn try_from(from: wire::DeployRole) -> Result<Self, WireError> {
         let pattern = |text: String| {
             text.parse::<ImagePattern>()
                 .map_err(|error| WireError::new("images", error.to_string()))
@@ -120,10 +121,10 @@ impl TryFrom<v1::DeployRole> for DeployScope {
     }
 }
 
-impl TryFrom<v1::ReplicaRange> for ReplicaRange {
+impl TryFrom<wire::ReplicaRange> for ReplicaRange {
     type Error = WireError;
 
-    fn try_from(from: v1::ReplicaRange) -> Result<Self, WireError> {
+    fn try_from(from: wire::ReplicaRange) -> Result<Self, WireError> {
         let (least, max) = (from.least, from.most);
         if least > max {
             let reason = format!("{least} is more than {max}");
@@ -170,7 +171,7 @@ mod tests {
                 digest: Digest([4; 32]),
             };
             assert_eq!(
-                StoredToken::try_from(v1::StoredToken::from(&stored)),
+                StoredToken::try_from(wire::StoredToken::from(&stored)),
                 Ok(stored)
             );
         }
@@ -178,7 +179,7 @@ mod tests {
 
     #[test]
     fn an_unknown_role_is_refused() {
-        let message = v1::TokenSpec {
+        let message = wire::TokenSpec {
             name: "ci".into(),
             role: None,
         };

@@ -3,11 +3,12 @@
 use super::field::{
     address, address_bytes, enumeration, id, ipv4, list, message, number, optional_address,
 };
-use super::{WireError, WireId, v1};
+use super::{WireError, WireId};
 use crate::difference::NetworkHead;
 use crate::view::{EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View};
+use crate::wire;
 
-impl From<&View> for v1::View {
+impl From<&View> for wire::View {
     fn from(view: &View) -> Self {
         Self {
             data_path_port: u32::from(view.data_path_port),
@@ -18,10 +19,10 @@ impl From<&View> for v1::View {
     }
 }
 
-impl TryFrom<v1::View> for View {
+impl TryFrom<wire::View> for View {
     type Error = WireError;
 
-    fn try_from(from: v1::View) -> Result<Self, WireError> {
+    fn try_from(from: wire::View) -> Result<Self, WireError> {
         Ok(Self {
             data_path_port: number(from.data_path_port, "data_path_port")?,
             nodes: list(from.nodes, "nodes")?,
@@ -31,7 +32,7 @@ impl TryFrom<v1::View> for View {
     }
 }
 
-impl From<&NodeView> for v1::NodeView {
+impl From<&NodeView> for wire::NodeView {
     fn from(node: &NodeView) -> Self {
         Self {
             id: node.id.to_bytes(),
@@ -43,10 +44,10 @@ impl From<&NodeView> for v1::NodeView {
     }
 }
 
-impl TryFrom<v1::NodeView> for NodeView {
+impl TryFrom<wire::NodeView> for NodeView {
     type Error = WireError;
 
-    fn try_from(from: v1::NodeView) -> Result<Self, WireError> {
+    fn try_from(from: wire::NodeView) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             address: address(&from.address, "address")?,
@@ -60,7 +61,7 @@ impl TryFrom<v1::NodeView> for NodeView {
     }
 }
 
-impl From<&NetworkHead> for v1::NetworkHead {
+impl From<&NetworkHead> for wire::NetworkHead {
     fn from(head: &NetworkHead) -> Self {
         Self {
             id: head.id.to_bytes(),
@@ -77,10 +78,10 @@ impl From<&NetworkHead> for v1::NetworkHead {
     }
 }
 
-impl TryFrom<v1::NetworkHead> for NetworkHead {
+impl TryFrom<wire::NetworkHead> for NetworkHead {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkHead) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkHead) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             name: from.name,
@@ -96,7 +97,7 @@ impl TryFrom<v1::NetworkHead> for NetworkHead {
     }
 }
 
-impl From<&NetworkView> for v1::NetworkView {
+impl From<&NetworkView> for wire::NetworkView {
     fn from(network: &NetworkView) -> Self {
         Self {
             head: Some((&NetworkHead::of(network)).into()),
@@ -106,10 +107,10 @@ impl From<&NetworkView> for v1::NetworkView {
     }
 }
 
-impl TryFrom<v1::NetworkView> for NetworkView {
+impl TryFrom<wire::NetworkView> for NetworkView {
     type Error = WireError;
 
-    fn try_from(from: v1::NetworkView) -> Result<Self, WireError> {
+    fn try_from(from: wire::NetworkView) -> Result<Self, WireError> {
         let head: NetworkHead = message(from.head, "head")?;
         Ok(head.with(
             list(from.endpoints, "endpoints")?,
@@ -118,7 +119,7 @@ impl TryFrom<v1::NetworkView> for NetworkView {
     }
 }
 
-impl From<&EndpointView> for v1::EndpointView {
+impl From<&EndpointView> for wire::EndpointView {
     fn from(endpoint: &EndpointView) -> Self {
         Self {
             task: endpoint.task.to_bytes(),
@@ -126,31 +127,31 @@ impl From<&EndpointView> for v1::EndpointView {
             name: endpoint.name.clone(),
             address: endpoint.address.octets().to_vec(),
             node: endpoint.node.to_bytes(),
-            state: v1::EndpointState::from(endpoint.state).into(),
+            state: wire::EndpointState::from(endpoint.state).into(),
             hostname: endpoint.hostname.clone(),
             targets: endpoint.targets.iter().map(Into::into).collect(),
         }
     }
 }
 
-impl TryFrom<v1::EndpointView> for EndpointView {
+impl TryFrom<wire::EndpointView> for EndpointView {
     type Error = WireError;
 
-    fn try_from(from: v1::EndpointView) -> Result<Self, WireError> {
+    fn try_from(from: wire::EndpointView) -> Result<Self, WireError> {
         Ok(Self {
             task: id(&from.task, "task")?,
             service: id(&from.service, "service")?,
             name: from.name,
             address: ipv4(&from.address, "address")?,
             node: id(&from.node, "node")?,
-            state: enumeration::<v1::EndpointState, _>(from.state, "state")?,
+            state: enumeration::<wire::EndpointState, _>(from.state, "state")?,
             hostname: from.hostname,
             targets: list(from.targets, "targets")?,
         })
     }
 }
 
-impl From<&ServiceView> for v1::ServiceView {
+impl From<&ServiceView> for wire::ServiceView {
     fn from(service: &ServiceView) -> Self {
         Self {
             id: service.id.to_bytes(),
@@ -161,10 +162,10 @@ impl From<&ServiceView> for v1::ServiceView {
     }
 }
 
-impl TryFrom<v1::ServiceView> for ServiceView {
+impl TryFrom<wire::ServiceView> for ServiceView {
     type Error = WireError;
 
-    fn try_from(from: v1::ServiceView) -> Result<Self, WireError> {
+    fn try_from(from: wire::ServiceView) -> Result<Self, WireError> {
         Ok(Self {
             id: id(&from.id, "id")?,
             name: from.name,
@@ -174,50 +175,50 @@ impl TryFrom<v1::ServiceView> for ServiceView {
     }
 }
 
-impl From<&PortView> for v1::PortView {
+impl From<&PortView> for wire::PortView {
     fn from(port: &PortView) -> Self {
         Self {
             service: port.service.to_bytes(),
-            protocol: v1::Protocol::from(port.protocol).into(),
+            protocol: wire::Protocol::from(port.protocol).into(),
             published: u32::from(port.published),
             target: u32::from(port.target),
-            mode: v1::PublishMode::from(port.mode).into(),
+            mode: wire::PublishMode::from(port.mode).into(),
             address: port.address.map(address_bytes),
         }
     }
 }
 
-impl TryFrom<v1::PortView> for PortView {
+impl TryFrom<wire::PortView> for PortView {
     type Error = WireError;
 
-    fn try_from(from: v1::PortView) -> Result<Self, WireError> {
+    fn try_from(from: wire::PortView) -> Result<Self, WireError> {
         Ok(Self {
             service: id(&from.service, "service")?,
-            protocol: enumeration::<v1::Protocol, _>(from.protocol, "protocol")?,
+            protocol: enumeration::<wire::Protocol, _>(from.protocol, "protocol")?,
             published: number(from.published, "published")?,
             target: number(from.target, "target")?,
-            mode: enumeration::<v1::PublishMode, _>(from.mode, "mode")?,
+            mode: enumeration::<wire::PublishMode, _>(from.mode, "mode")?,
             address: optional_address(from.address, "address")?,
         })
     }
 }
 
-impl From<&PortTarget> for v1::PortTarget {
+impl From<&PortTarget> for wire::PortTarget {
     fn from(port: &PortTarget) -> Self {
         Self {
-            protocol: v1::Protocol::from(port.protocol).into(),
+            protocol: wire::Protocol::from(port.protocol).into(),
             published: u32::from(port.published),
             target: u32::from(port.target),
         }
     }
 }
 
-impl TryFrom<v1::PortTarget> for PortTarget {
+impl TryFrom<wire::PortTarget> for PortTarget {
     type Error = WireError;
 
-    fn try_from(from: v1::PortTarget) -> Result<Self, WireError> {
+    fn try_from(from: wire::PortTarget) -> Result<Self, WireError> {
         Ok(Self {
-            protocol: enumeration::<v1::Protocol, _>(from.protocol, "protocol")?,
+            protocol: enumeration::<wire::Protocol, _>(from.protocol, "protocol")?,
             published: number(from.published, "published")?,
             target: number(from.target, "target")?,
         })

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use skep_harness::cluster::{Cluster, CommandOutput};
 use skep_harness::packages;
 use skep_proto::channel;
-use skep_proto::wire::v1::{self, control_client::ControlClient};
+use skep_proto::wire::{self, control_client::ControlClient};
 
 use crate::SKEP;
 
@@ -302,7 +302,7 @@ fn settings(swarm: &Swarm) {
 /// The address that a node has reported for its overlay traffic.
 fn data_path(swarm: &Swarm, node: &str) -> Option<Vec<u8>> {
     let socket = swarm.cluster.lab.socket("node-1").unwrap();
-    let request = v1::GetRequest {
+    let request = wire::GetRequest {
         reference: node.into(),
         read: None,
     };

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use skep_harness::cluster::{Cluster, DEADLINE};
 use skep_proto::channel;
-use skep_proto::wire::v1::{StatusRequest, local_client::LocalClient};
+use skep_proto::wire::{StatusRequest, local_client::LocalClient};
 
 use super::disks::STORE;
 

@@ -9,8 +9,8 @@ use serde_json::Value;
 use skep_harness::cluster::{Cluster, node, pause};
 use skep_proto::channel;
 use skep_proto::cluster::ClusterSpec;
-use skep_proto::wire::v1::ListTasksRequest;
-use skep_proto::wire::v1::control_client::ControlClient;
+use skep_proto::wire::ListTasksRequest;
+use skep_proto::wire::control_client::ControlClient;
 
 use crate::SKEP;
 

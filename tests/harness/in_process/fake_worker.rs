@@ -13,11 +13,11 @@ use skep_proto::node::{NodeDescription, NodeMembership, Role, Roots};
 use skep_proto::resources::Resources;
 use skep_proto::task::{TaskState, TaskStatus};
 use skep_proto::time::WallTime;
-use skep_proto::wire::v1::ca_client::CaClient;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::v1::manager_message::Message as ToWorker;
-use skep_proto::wire::v1::worker_message::Message as ToManager;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::ca_client::CaClient;
+use skep_proto::wire::dispatch_client::DispatchClient;
+use skep_proto::wire::manager_message::Message as ToWorker;
+use skep_proto::wire::worker_message::Message as ToManager;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -55,7 +55,7 @@ impl FakeWorker {
         let channel = channel::connect_pinned(manager, token)
             .await
             .expect("a connection");
-        let message = v1::JoinRequest {
+        let message = wire::JoinRequest {
             secret: token.secret.to_vec(),
             csr: request.csr,
             hostname: hostname.into(),
@@ -111,9 +111,9 @@ impl FakeWorker {
             roots: Some(identity.roots()),
             ..NodeDescription::default()
         };
-        let hello = v1::Hello {
+        let hello = wire::Hello {
             version: 1,
-            description: Some(v1::NodeDescription::from(&description)),
+            description: Some(wire::NodeDescription::from(&description)),
             held: None,
             images: None,
             moved: false,
@@ -143,15 +143,15 @@ impl FakeWorker {
     }
 }
 
-fn worker_message(message: ToManager) -> v1::WorkerMessage {
-    v1::WorkerMessage {
+fn worker_message(message: ToManager) -> wire::WorkerMessage {
+    wire::WorkerMessage {
         message: Some(message),
     }
 }
 
 async fn run_worker(
-    mut inbound: tonic::Streaming<v1::ManagerMessage>,
-    sender: mpsc::Sender<v1::WorkerMessage>,
+    mut inbound: tonic::Streaming<wire::ManagerMessage>,
+    sender: mpsc::Sender<wire::WorkerMessage>,
     (held, place): (Arc<Mutex<Assignment>>, Arc<Mutex<Option<NodeMembership>>>),
     (ticker, (manager, identity)): (Duration, (SocketAddr, Identity)),
 ) {
@@ -160,7 +160,7 @@ async fn run_worker(
     loop {
         let message = tokio::select! {
             _ = ticker.tick() => {
-                if sender.send(worker_message(ToManager::Beat(v1::Beat::default()))).await.is_err() { return }
+                if sender.send(worker_message(ToManager::Beat(wire::Beat::default()))).await.is_err() { return }
                 continue;
             }
             message = inbound.message() => message,
@@ -199,10 +199,10 @@ async fn run_worker(
             _ => continue,
         };
         let refused = String::new();
-        let stored = ToManager::Acknowledgement(v1::Acknowledgement { sequence, refused });
+        let stored = ToManager::Acknowledgement(wire::Acknowledgement { sequence, refused });
         reports += 1;
         let report = report(&held.lock().expect("not poisoned"), &changed);
-        let news = ToManager::Report(v1::NumberedReport {
+        let news = ToManager::Report(wire::NumberedReport {
             number: reports,
             report: Some(report),
         });
@@ -220,7 +220,7 @@ async fn renew(manager: SocketAddr, identity: &Identity) -> Result<(), tonic::St
     let channel = channel::connect(manager, Some(Role::Manager), identity).await;
     let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
     let (csr, addr) = (request.csr, None);
-    let req = v1::RenewRequest { csr, door: addr };
+    let req = wire::RenewRequest { csr, door: addr };
     let response = CaClient::new(channel).renew(req).await?.into_inner();
     let credentials = Credentials {
         chain: response.chain,
@@ -232,7 +232,7 @@ async fn renew(manager: SocketAddr, identity: &Identity) -> Result<(), tonic::St
 }
 
 /// Every task got to where it is to be. As a real worker, it says so of those that have changed.
-fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> v1::Report {
+fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> wire::Report {
     let reached = |desired: TaskState| match desired {
         TaskState::Ready | TaskState::Running => desired,
         _ => TaskState::Shutdown,
@@ -252,7 +252,7 @@ fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> v1::Report 
         .iter()
         .map(|it| (it.id, it.revision))
         .collect();
-    v1::Report::from(&skep_proto::assignment::Report {
+    wire::Report::from(&skep_proto::assignment::Report {
         tasks,
         networks,
         images: None,

@@ -24,7 +24,6 @@ const LAST_STEPS: u64 = 900;
 
 /// A planted bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum BackupBug {
     /// A node reports the copies of a restore as installed, and keeps the former ones.
     InstallsNothing,
@@ -36,7 +35,6 @@ pub enum BackupBug {
 
 /// What happened in such a world, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct BackupSummary {
     /// Backups with at least one write.
     pub saved: u64,

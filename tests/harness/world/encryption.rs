@@ -20,7 +20,6 @@ const LAST_CHANGE: u64 = 100;
 
 /// A planted bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum EncryptionBug {
     /// The leader takes a stage as confirmed by a node that has not got it.
     ConfirmsEarly,
@@ -28,7 +27,6 @@ pub enum EncryptionBug {
 
 /// What happened in such a world, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct EncryptionSummary {
     /// How often the cluster reached the stage `On`.
     pub turned_on: u64,

@@ -26,7 +26,6 @@ use crate::check::{Check, InvariantViolation};
 
 /// What happened in such a world, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct IdentitySummary {
     /// Services that were removed and created again, mostly under another name.
     pub renames: u64,

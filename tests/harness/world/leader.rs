@@ -14,7 +14,6 @@ use skep_proto::assignment::Assignment;
 use skep_proto::difference::difference;
 use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
-use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::task::TaskStatus;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -243,7 +242,10 @@ impl Leader {
     pub(super) fn confirm_encryption(&self, version: u64, for_all: bool) {
         for worker in self.sessions.values() {
             if for_all || worker.acknowledged >= version {
-                let report = message!(EncryptionReport { version });
+                let report = EncryptionReport {
+                    version,
+                    ..Default::default()
+                };
                 report_encryption(&self.live, &worker.session, report);
             }
         }

@@ -9,7 +9,6 @@ use skep_manager::state::{
 use skep_proto::cluster::Cluster;
 use skep_proto::file::Content;
 use skep_proto::ids::NodeId;
-use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::option::VolumeLoss;
 use skep_proto::task::Slot;
@@ -171,7 +170,7 @@ fn draw_operation(state: &State, rng: &mut Rng) -> Operation {
 }
 
 fn draw_report(state: &State, rng: &mut Rng) -> CopyReport {
-    message!(CopyReport {
+    CopyReport {
         name: draw_name(rng),
         missing: rng.in_thousand(150),
         shared: rng.in_thousand(80),
@@ -183,7 +182,8 @@ fn draw_report(state: &State, rng: &mut Rng) -> CopyReport {
         uses: vec![(draw_user(rng), rng.below(state.applied()))],
         outdated_at: rng.in_thousand(250).then(|| rng.below(state.applied())),
         former_node: rng.in_thousand(300).then(|| draw_node(rng)),
-    })
+        ..Default::default()
+    }
 }
 
 fn draw_node(rng: &mut Rng) -> NodeId {

@@ -30,7 +30,6 @@ const HEARTBEAT: u64 = 5;
 
 /// What happened in such a world, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct PauseSummary {
     /// Pauses of a daemon whose containers went on.
     pub daemons: u64,

@@ -17,7 +17,6 @@ use skep_manager::state::{
 use skep_manager::testing::{Output, listening};
 use skep_proto::file::Content;
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::message;
 use skep_proto::node::NodeState;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
@@ -174,11 +173,12 @@ impl World {
         // Every third version answers half of its requests with errors.
         let failing = state.updating().filter(|service| service.template % 3 == 2);
         let sampled = failing.flat_map(|service| sampled_tasks(&state, service));
-        let report = Arc::new(listening(message!(ProxyReport {
+        let report = Arc::new(listening(ProxyReport {
             index: proxy.index,
             busy: busy.copied().collect(),
             samples: sampled.map(|task| (task, (10, 5))).collect(),
-        })));
+            ..Default::default()
+        }));
 
         self.routing.summary.drains += report.busy.len();
         leader.look |= leader.proxies.nodes.insert(node, report.clone()) != Some(report);

@@ -10,12 +10,11 @@ use skep_manager::plan::{Author, outcome, revised};
 use skep_manager::state::{Change, LogEntry, Operation, State};
 use skep_manager::testing::stacks::ReleaseClient;
 use skep_proto::ids::RequestId;
-use skep_proto::message;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::spec::{FailureAction, Mode, STACK_LABEL, ServiceSpec, TaskSpec, UpdateOrder};
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
-use skep_proto::wire::v2::{ReleaseMember, ReleasePhase};
+use skep_proto::wire::{ReleaseMember, ReleasePhase};
 
 use super::World;
 use super::program::Program;
@@ -154,16 +153,18 @@ impl Job {
         if self.kind == Kind::Rollback {
             return self.client.roll_back(state, now);
         }
-        let members = SERVICES.iter().enumerate().map(|(index, name)| {
-            message!(ReleaseMember {
+        let members = SERVICES
+            .iter()
+            .enumerate()
+            .map(|(index, name)| ReleaseMember {
                 name: (*name).to_owned(),
                 depends_on: SERVICES[..index]
                     .iter()
                     .map(|name| (*name).to_owned())
                     .collect(),
                 is_migration: *name == MIGRATION,
-            })
-        });
+                ..Default::default()
+            });
         Some(
             self.client
                 .deploy(state, members.collect(), self.atomic, now),

@@ -14,7 +14,6 @@ use skep_manager::testing::{CopyReports, ErrorKind, Output, VolumeRequest, inspe
 use skep_proto::assignment::AssignedTask;
 use skep_proto::event::EventKind;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::message;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
@@ -41,7 +40,6 @@ pub(super) const DISPOSABLE: &str = "cache";
 
 /// What happened to volumes, so that a test can tell that something did.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct VolumeSummary {
     /// Tasks that started on the earlier writes of their slot.
     pub kept: u64,
@@ -106,7 +104,7 @@ pub(super) fn give(service: &Service, rng: &mut Rng) -> Arc<Service> {
 /// Draws the arguments of `volume use`.
 pub(super) fn choice(rng: &mut Rng) -> Choice {
     let empty = rng.in_thousand(500);
-    message!(Choice {
+    Choice {
         name: ["labelled", "own-2", DISPOSABLE][rng.index(3)].to_owned(),
         node: (!empty || rng.in_thousand(500)).then(|| NodeId::new(u128::from(1 + rng.below(4)))),
         service: if rng.in_thousand(500) {
@@ -115,7 +113,8 @@ pub(super) fn choice(rng: &mut Rng) -> Choice {
             String::new()
         },
         empty,
-    })
+        ..Default::default()
+    }
 }
 
 /// Returns the volume of a task, and whether it is writable.
@@ -315,10 +314,11 @@ impl Disks {
 
     fn report(&self, machine: &Machine, name: &str) -> Option<CopyReport> {
         let key = (machine.node, name.to_owned());
-        let mut report = message!(CopyReport {
+        let mut report = CopyReport {
             name: name.to_owned(),
             empty: self.copies.get(&key)?.is_empty(),
-        });
+            ..Default::default()
+        };
         let uses = self.uses.get(&key);
         if let Some(uses) = uses.filter(|_| machine.bug != Some(Bug::RejoinForgetsCopies)) {
             report.outdated_at = uses.outdated_at();

@@ -23,7 +23,6 @@ pub type SetXattr<'a> = dyn Fn(&[u8], &[u8]) -> Result<(), Errno> + 'a;
 
 /// What a copy keeps of a file besides its type and content.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Attributes {
     /// Permission bits.
     pub mode: u32,
@@ -37,7 +36,6 @@ pub struct Attributes {
 
 /// What to do with an extended attribute that the file system does not support; NFS supports few.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Unsupported {
     /// Count it.
     Skip,

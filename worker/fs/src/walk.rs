@@ -17,7 +17,6 @@ use crate::{error_at, system};
 
 /// A file of any type in a tree.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Node {
     /// Relative to the top of the tree, whose own path is empty.
     pub path: PathBuf,

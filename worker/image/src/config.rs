@@ -141,7 +141,6 @@ pub(super) struct Document {
 
 /// What an imported image says of its origin. An empty field is left out.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ImportNote {
     /// The user's message.
     pub comment: String,

@@ -18,7 +18,6 @@ const DEFAULT_TEXT: &str = include_str!("apparmor/skep-default");
 
 /// Whether containers on this machine get the default profile.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Support {
     /// The kernel has no AppArmor, or it is turned off.
     Off,

@@ -50,7 +50,6 @@ pub enum Request {
 
 /// A request that [`Request`] has no variant for. Its frame holds [`LATER_REQUEST`] and then this value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum LaterRequest {
     /// Thaw the container at a deadline. Two descriptors are passed with the frame: the freezer's file, and a pipe. A byte
     /// in the pipe cancels the request, and the pipe's closing brings the deadline forward.

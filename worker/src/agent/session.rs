@@ -15,7 +15,7 @@ use skep_proto::channel;
 use skep_proto::difference::Difference;
 use skep_proto::encryption::EncryptionPolicy;
 use skep_proto::node::{NodeDescription, NodeMembership, Roots};
-use skep_proto::wire::{self, WireError, successor, v1};
+use skep_proto::wire::{self, WireError};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -110,11 +110,11 @@ fn named_leader(metadata: &MetadataMap) -> Option<SocketAddr> {
 
 /// A session that the leader has welcomed.
 struct Opened {
-    welcome: successor::Welcome,
+    welcome: wire::Welcome,
     /// The leader, if another manager relays the session.
     relayed_to: Option<SocketAddr>,
     sender: Sender,
-    stream: Streaming<successor::ManagerMessage>,
+    stream: Streaming<wire::ManagerMessage>,
 }
 
 /// The state and dependencies of the session loop.
@@ -265,7 +265,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         labels: &BTreeMap<String, String>,
         unreached: Option<SocketAddr>,
     ) -> Result<Opened, SessionError> {
-        let mut client = successor::dispatch_client::DispatchClient::new(channel)
+        let mut client = wire::dispatch_client::DispatchClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE)
             .max_encoding_message_size(MAX_MESSAGE);
         let (sender, receiver) = mpsc::channel(QUEUE);
@@ -279,7 +279,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         };
         description.network.wireguard = self.agent.has_wireguard().await;
         let shuts_down = self.agent.notice().is_given();
-        let mut hello = successor::Hello::describing((&description).into());
+        let mut hello = wire::Hello::describing((&description).into());
         hello.version = VERSION;
         hello.held = self.agent.held().await.map(Into::into);
         hello.images = Some(images.as_slice().into());
@@ -289,22 +289,22 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         hello.shutting_down = shuts_down;
         hello.boot_id = resources::boot_id();
         hello.first_volume_list = !self.outbox.has_reported_volumes();
-        send(&sender, successor::worker_message::Message::Hello(hello))?;
+        send(&sender, wire::worker_message::Message::Hello(hello))?;
         let mut request = tonic::Request::new(ReceiverStream::new(receiver));
         if let Some(leader) = unreached.and_then(|it| it.to_string().parse().ok()) {
             request.metadata_mut().insert(channel::RELAY, leader);
         }
         if shuts_down {
-            successor::add_shutdown_metadata(request.metadata_mut());
+            wire::add_shutdown_metadata(request.metadata_mut());
         }
 
         let greeted = async {
             let response = client.session(request).await?;
-            let is_repeated = successor::has_shutdown_metadata(response.metadata());
+            let is_repeated = wire::has_shutdown_metadata(response.metadata());
             let relayed_to = named_leader(response.metadata());
             let mut stream = response.into_inner();
             let first = stream.message().await?.and_then(|first| first.message);
-            let Some(successor::manager_message::Message::Welcome(welcome)) = first else {
+            let Some(wire::manager_message::Message::Welcome(welcome)) = first else {
                 return Err(SessionError::NoWelcome);
             };
             if shuts_down {
@@ -334,7 +334,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         hostname: &str,
         mut sent_labels: BTreeMap<String, String>,
         sender: &Sender,
-        stream: &mut Streaming<successor::ManagerMessage>,
+        stream: &mut Streaming<wire::ManagerMessage>,
     ) -> Result<(), SessionError> {
         let mut ticker = tokio::time::interval(heartbeat);
         ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -346,7 +346,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         send_drill_status(sender, first)?;
         let (mut sent_roots, mut sent_encryption) = (None, None);
         let mut sent_silent_tasks = BTreeSet::new();
-        let mut sent_probes = successor::ProbeReport::default();
+        let mut sent_probes = wire::ProbeReport::default();
         let mut has_policy = false;
         let mut asked = Vec::new();
         let mut probed_at = tokio::time::Instant::now();
@@ -367,7 +367,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                 }
                 message = stream.message() => {
                     let message = message?.ok_or(SessionError::Closed)?;
-                    if let Some(successor::manager_message::Message::BeatAck(ack)) = &message.message {
+                    if let Some(wire::manager_message::Message::BeatAck(ack)) = &message.message {
                         acks.send_replace(());
                         self.agent.tools.netd.expect_views_for(heartbeat * 2);
                         self.report_silent_nodes(sender, &ack.silent_nodes)?;
@@ -399,7 +399,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     }
                 }
                 () = wait_for_stop(&mut stopping) => {
-                    let stopping = successor::worker_message::Message::Stopping(v1::Stopping {});
+                    let stopping = wire::worker_message::Message::Stopping(wire::Stopping {});
                     send(sender, stopping)?;
                     // Let queued messages go out before the stream is dropped.
                     let _ = tokio::time::timeout(heartbeat, sender.closed()).await;
@@ -412,10 +412,10 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
     /// Passes on the policy for the encryption of all traffic. `has_policy` says whether this session has brought one.
     fn follow_encryption(
         &self,
-        message: &successor::ManagerMessage,
+        message: &wire::ManagerMessage,
         has_policy: &mut bool,
     ) -> Result<(), SessionError> {
-        use successor::manager_message::Message;
+        use wire::manager_message::Message;
         let policy = match &message.message {
             Some(Message::Encryption(policy)) => policy.clone().try_into()?,
             // A cluster that never had the setting sends none, as after the restore of an earlier backup.
@@ -433,7 +433,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
     }
 
     /// Applies a drill order. A drill that this release does not support is rejected without ending the session.
-    async fn suffer(&self, order: successor::DrillOrder) -> Result<(), SessionError> {
+    async fn suffer(&self, order: wire::DrillOrder) -> Result<(), SessionError> {
         let id = order.fault.as_ref().map(|fault| fault.id.clone());
         match (wire::optional(order.fault, "drill.fault"), id) {
             (Ok(fault), _) => {
@@ -452,11 +452,11 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
 
     async fn apply(
         &mut self,
-        message: successor::ManagerMessage,
+        message: wire::ManagerMessage,
         number: u64,
         sender: &Sender,
     ) -> Result<(), SessionError> {
-        use successor::manager_message::Message;
+        use wire::manager_message::Message;
         let (sequence, taken) = match message.message {
             Some(Message::Whole(whole)) => {
                 let assignment = whole.assignment.unwrap_or_default();
@@ -493,22 +493,22 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         if let Err(reason) = &taken {
             tracing::warn!(reason, "rejected an assignment");
         }
-        let acknowledgement = v1::Acknowledgement {
+        let acknowledgement = wire::Acknowledgement {
             sequence,
             refused: taken.err().unwrap_or_default(),
         };
         send(
             sender,
-            successor::worker_message::Message::Acknowledgement(acknowledgement),
+            wire::worker_message::Message::Acknowledgement(acknowledgement),
         )
     }
 
     /// Handles messages other than assignments.
     async fn hear(
         &mut self,
-        message: Option<successor::manager_message::Message>,
+        message: Option<wire::manager_message::Message>,
     ) -> Result<(), SessionError> {
-        use successor::manager_message::Message;
+        use wire::manager_message::Message;
         match message {
             Some(Message::Content(message)) => {
                 let (file, revision, content) = wire::content(message)?;

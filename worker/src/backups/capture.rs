@@ -14,7 +14,7 @@ use skep_fs::disk_space;
 use skep_proto::backup::is_bind;
 use skep_proto::option::BackupOptions;
 use skep_proto::unit::duration_text;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use skep_runtime::runtime::{Container, Pause};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -115,7 +115,7 @@ impl Source {
 /// Writes the metadata of each copy beside it, and notes its size and its origin in `entry`. Blocks.
 pub(super) fn describe(
     directories: &Directories,
-    entry: &mut v2::BackupEntry,
+    entry: &mut wire::BackupEntry,
 ) -> Result<(), BackupError> {
     for (source, directory) in directories {
         create_private(&directory.join(snapshot::METADATA))?;

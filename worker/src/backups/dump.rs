@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use skep_proto::ids::TaskId;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 use skep_runtime::runtime::{Container, ExecPlan, Privileges, Process, Streams};
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep, timeout};
@@ -128,9 +128,9 @@ fn no_pipe() -> BackupError {
 pub(super) async fn save(
     backups: &Backups,
     repository: &Repository<'_>,
-    mut entry: v2::BackupEntry,
-    dump: v2::TaskCommand,
-) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    mut entry: wire::BackupEntry,
+    dump: wire::TaskCommand,
+) -> Result<wire::SaveSnapshotResponse, BackupError> {
     repository
         .activity
         .enter("saving the output of the dump command");
@@ -228,7 +228,7 @@ async fn measure_once(
 /// Starts a load command, again and again while it fails at once, as it does until its database accepts connections.
 pub(super) async fn start_load(
     backups: &Backups,
-    load: &v2::TaskCommand,
+    load: &wire::TaskCommand,
     limit: Duration,
 ) -> Result<(Consumer, FirstError), BackupError> {
     let started = Instant::now();

@@ -5,7 +5,7 @@ use std::io::{self, BufReader, BufWriter, Write};
 use skep_image::Progress;
 use skep_proto::error::with_causes;
 use skep_proto::image::Digest;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tokio_util::io::SyncIoBridge;
 
 use super::snapshot::IMAGE_FILE;
@@ -28,7 +28,7 @@ pub(super) async fn save(
     backups: &Backups,
     repository: &Repository<'_>,
     cluster: &ClusterImages,
-    state: &v2::BackupEntry,
+    state: &wire::BackupEntry,
 ) -> Result<Vec<String>, BackupError> {
     let mut errors = Vec::new();
     if state.images.is_empty() {
@@ -60,7 +60,7 @@ async fn save_one(
     backups: &Backups,
     repository: &Repository<'_>,
     cluster: &ClusterImages,
-    mut entry: v2::BackupEntry,
+    mut entry: wire::BackupEntry,
     image: &str,
 ) -> Result<(), BackupError> {
     let digest: Digest = image
@@ -105,7 +105,7 @@ async fn save_one(
 pub(super) async fn load(
     backups: &Backups,
     repository: &Repository<'_>,
-    snapshots: &[v2::BackupEntry],
+    snapshots: &[wire::BackupEntry],
     image: &String,
 ) -> Result<(), BackupError> {
     let store = &backups.0.standalone.config().store;

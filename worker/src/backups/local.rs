@@ -4,9 +4,9 @@ use std::io::{self, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::local_backups_server::LocalBackups;
-use skep_proto::{backup, message, validate};
+use skep_proto::wire;
+use skep_proto::wire::local_backups_server::LocalBackups;
+use skep_proto::{backup, validate};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -24,7 +24,7 @@ const CHUNK: usize = 256 << 10;
 /// The chunks that wait for a slow client.
 const QUEUE_CAPACITY: usize = 4;
 
-type Sender = mpsc::Sender<Result<v2::CaptureVolumeResponse, Status>>;
+type Sender = mpsc::Sender<Result<wire::CaptureVolumeResponse, Status>>;
 
 struct ChunkWriter<'a>(&'a Sender);
 
@@ -32,9 +32,10 @@ impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let length = bytes.len().min(CHUNK);
         let bytes = bytes[..length].to_vec();
-        let sent = self
-            .0
-            .blocking_send(Ok(message!(v2::CaptureVolumeResponse { bytes })));
+        let sent = self.0.blocking_send(Ok(wire::CaptureVolumeResponse {
+            bytes,
+            ..Default::default()
+        }));
         sent.map(|()| length)
             .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -48,7 +49,7 @@ impl Backups {
     /// Captures a volume in `directory`, and sends that copy as an archive. Returns the pause.
     fn archive(
         &self,
-        request: &v2::CaptureVolumeRequest,
+        request: &wire::CaptureVolumeRequest,
         directory: &Path,
         sender: &Sender,
         cancelled: &CancellationToken,
@@ -88,8 +89,8 @@ impl Backups {
 impl LocalBackups for Backups {
     async fn capture_volume(
         &self,
-        request: Request<v2::CaptureVolumeRequest>,
-    ) -> Result<Response<BoxStream<v2::CaptureVolumeResponse>>, Status> {
+        request: Request<wire::CaptureVolumeRequest>,
+    ) -> Result<Response<BoxStream<wire::CaptureVolumeResponse>>, Status> {
         let (backups, request) = (self.clone(), request.into_inner());
         validate::volume_name("VOLUME", &request.name)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -102,10 +103,9 @@ impl LocalBackups for Backups {
             let pause = backups.archive(&request, &directory, &sender, &cancelled);
             skep_fs::cleanup::start(vec![directory], skep_fs::tree::remove);
 
-            let last = pause.map(|pause| {
-                message!(v2::CaptureVolumeResponse {
-                    pause_ms: Some(millis(pause))
-                })
+            let last = pause.map(|pause| wire::CaptureVolumeResponse {
+                pause_ms: Some(millis(pause)),
+                ..Default::default()
             });
             // This fails if the client has disconnected.
             drop(sender.blocking_send(last.map_err(Status::from)));
@@ -118,8 +118,8 @@ impl LocalBackups for Backups {
 
     async fn read_cluster_state(
         &self,
-        request: Request<v2::ReadClusterStateRequest>,
-    ) -> Result<Response<v2::ReadClusterStateResponse>, Status> {
+        request: Request<wire::ReadClusterStateRequest>,
+    ) -> Result<Response<wire::ReadClusterStateResponse>, Status> {
         let request = request.into_inner();
         let location = request
             .repository
@@ -146,48 +146,51 @@ impl LocalBackups for Backups {
                 }
             }
         }
-        Ok(Response::new(message!(v2::ReadClusterStateResponse {
+        Ok(Response::new(wire::ReadClusterStateResponse {
             cluster_state,
             backup: Some(state.clone()),
-            warnings
-        })))
+            warnings,
+            ..Default::default()
+        }))
     }
 
     async fn get_staging_usage(
         &self,
-        _: Request<v2::GetStagingUsageRequest>,
-    ) -> Result<Response<v2::GetStagingUsageResponse>, Status> {
+        _: Request<wire::GetStagingUsageRequest>,
+    ) -> Result<Response<wire::GetStagingUsageResponse>, Status> {
         let links = Links::of(self);
         let usage = blocking(move || {
             let copies = links.copies();
-            Ok(message!(v2::GetStagingUsageResponse {
+            Ok(wire::GetStagingUsageResponse {
                 copies: u32::try_from(copies.len()).unwrap_or(u32::MAX),
-                bytes: copies.iter().map(|copy| used_bytes(copy)).sum()
-            }))
+                bytes: copies.iter().map(|copy| used_bytes(copy)).sum(),
+                ..Default::default()
+            })
         });
         Ok(Response::new(usage.await?))
     }
 
     async fn inspect_backup_source(
         &self,
-        request: Request<v2::InspectBackupSourceRequest>,
-    ) -> Result<Response<v2::InspectBackupSourceResponse>, Status> {
+        request: Request<wire::InspectBackupSourceRequest>,
+    ) -> Result<Response<wire::InspectBackupSourceResponse>, Status> {
         let name = request.into_inner().volume;
         validate::volume_name("VOLUME", &name)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let volumes = self.0.volumes.clone();
         let leaving = blocking(move || Ok(volumes.is_leaving(&name)?)).await?;
-        Ok(Response::new(message!(v2::InspectBackupSourceResponse {
-            leaving
-        })))
+        Ok(Response::new(wire::InspectBackupSourceResponse {
+            leaving,
+            ..Default::default()
+        }))
     }
 }
 
 /// Returns the newest state whose ID starts with `prefix`, or else the state that belongs to such a backup of a service.
 fn select_state<'a>(
-    backups: &'a [v2::BackupEntry],
+    backups: &'a [wire::BackupEntry],
     prefix: &str,
-) -> Result<&'a v2::BackupEntry, Status> {
+) -> Result<&'a wire::BackupEntry, Status> {
     let states = || backups.iter().filter(|entry| entry.service.is_empty());
     let mut named = states().filter(|entry| entry.id.starts_with(prefix));
     let Some(newest) = named.next_back() else {
@@ -220,7 +223,7 @@ fn select_state<'a>(
 }
 
 /// Returns warnings about what may be newer than a state.
-fn passed_over(listed: &v2::ListBackupsResponse, state: &v2::BackupEntry) -> Vec<String> {
+fn passed_over(listed: &wire::ListBackupsResponse, state: &wire::BackupEntry) -> Vec<String> {
     let mut warnings = std::collections::BTreeSet::new();
     for id in &listed.unreadable {
         warnings.insert(format!(
@@ -254,13 +257,12 @@ mod tests {
             ("b3", "db", 30),
         ];
         let backups = Vec::from_iter(history.into_iter().zip(0..).map(
-            |((id, service, revision), time_ms)| {
-                message!(v2::BackupEntry {
-                    id: id.to_owned(),
-                    service: service.to_owned(),
-                    revision,
-                    time_ms
-                })
+            |((id, service, revision), time_ms)| wire::BackupEntry {
+                id: id.to_owned(),
+                service: service.to_owned(),
+                revision,
+                time_ms,
+                ..Default::default()
             },
         ));
         for (prefix, expected) in [
@@ -276,7 +278,10 @@ mod tests {
             );
         }
 
-        let listed = message!(v2::ListBackupsResponse { backups });
+        let listed = wire::ListBackupsResponse {
+            backups,
+            ..Default::default()
+        };
         assert!(passed_over(&listed, &listed.backups[5])[0].starts_with("db or its secrets"));
     }
 }

@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use parking_lot::Mutex;
 use skep_proto::backup::{Environment, Variables};
-use skep_proto::wire::v2::BackupRepository;
+use skep_proto::wire::BackupRepository;
 
 use super::BackupError;
 
@@ -66,9 +66,10 @@ mod tests {
             ("P=a #b", "a #b", "a #b", 2),
             ("P=a #b", "other", "a", 4),
         ] {
-            let repository = skep_proto::message!(BackupRepository {
-                environment: text.to_owned()
-            });
+            let repository = BackupRepository {
+                environment: text.to_owned(),
+                ..Default::default()
+            };
             let reading = Reading::default();
             let probes = Cell::new(0);
             let opens = |variables: Variables| {

@@ -12,9 +12,9 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use skep_proto::backup;
 use skep_proto::ids::NodeId;
-use skep_proto::wire::{WireId, v2};
-use skep_proto::{backup, message};
+use skep_proto::wire::{self, WireId};
 
 use super::activity::Activity;
 use super::restic::{self, Ended, Job};
@@ -64,7 +64,7 @@ struct Lock {
 /// A repository, as this node reaches it.
 pub(crate) struct Repository<'a> {
     backups: &'a Backups,
-    settings: v2::BackupRepository,
+    settings: wire::BackupRepository,
     pub(super) activity: Arc<Activity>,
 }
 
@@ -106,7 +106,7 @@ impl<'a> Repository<'a> {
     /// Fails if restic is not installed.
     pub(crate) fn new(
         backups: &'a Backups,
-        settings: Option<v2::BackupRepository>,
+        settings: Option<wire::BackupRepository>,
     ) -> Result<Self, BackupError> {
         restic::find_program()?;
         let mut settings = settings.unwrap_or_default();
@@ -234,7 +234,7 @@ impl<'a> Repository<'a> {
     }
 
     /// Lists skep's snapshots, oldest first, and those that cannot be read.
-    pub(crate) async fn list(&self) -> Result<v2::ListBackupsResponse, BackupError> {
+    pub(crate) async fn list(&self) -> Result<wire::ListBackupsResponse, BackupError> {
         let read = || self.require(job("snapshots --json --no-lock", LIST_TIMEOUT), &[]);
         let mut ended = read().await?;
         let mut unreadable = BTreeSet::new();
@@ -251,11 +251,12 @@ impl<'a> Repository<'a> {
         let mut entries = Vec::from_iter(snapshots.into_iter().filter_map(Snapshot::entry));
         entries.sort_by_key(|entry| entry.time_ms);
         let (images, backups) = entries.into_iter().partition(snapshot::is_image);
-        Ok(message!(v2::ListBackupsResponse {
+        Ok(wire::ListBackupsResponse {
             backups,
             images,
-            unreadable: unreadable.into_iter().collect()
-        }))
+            unreadable: unreadable.into_iter().collect(),
+            ..Default::default()
+        })
     }
 
     /// Reads the description of a backup from the repository itself.
@@ -267,9 +268,9 @@ impl<'a> Repository<'a> {
     /// Saves the sources of `entry` from their staging copies.
     pub(super) async fn save(
         &self,
-        entry: &v2::BackupEntry,
+        entry: &wire::BackupEntry,
         directories: &Directories,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let mut job = Job::default();
         for (source, directory) in directories {
             for path in snapshot::paths_of(source) {
@@ -283,11 +284,11 @@ impl<'a> Repository<'a> {
     /// Saves a stream as the only file of a snapshot. There is none unless its producer succeeds.
     pub(super) async fn save_stream(
         &self,
-        entry: &v2::BackupEntry,
+        entry: &wire::BackupEntry,
         file: &str,
         tag: Option<&str>,
         producer: Producer,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let mut job = job(
             &format!("--stdin --stdin-filename={file}"),
             TRANSFER_TIMEOUT,
@@ -317,9 +318,9 @@ impl<'a> Repository<'a> {
     /// Saves the cluster's state, which is written to no disk.
     pub(super) async fn save_state(
         &self,
-        mut entry: v2::BackupEntry,
+        mut entry: wire::BackupEntry,
         state: Vec<u8>,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         entry.sources = [(snapshot::STATE_FILE.to_owned(), state.len() as u64)].into();
         let job = Job {
             args: vec![snapshot::STATE_FILE.to_owned()],
@@ -332,9 +333,9 @@ impl<'a> Repository<'a> {
     /// The arguments of `job` are the paths.
     async fn back_up(
         &self,
-        entry: &v2::BackupEntry,
+        entry: &wire::BackupEntry,
         mut job: Job,
-    ) -> Result<v2::SaveSnapshotResponse, BackupError> {
+    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let command = ["backup", "--json", "--quiet"].map(str::to_owned);
         job.args = [command.into(), snapshot::arguments(entry), job.args].concat();
         job.timeout = TRANSFER_TIMEOUT;
@@ -371,15 +372,17 @@ impl<'a> Repository<'a> {
             }
         }
 
-        let saved = message!(v2::SavedBackup {
+        let saved = wire::SavedBackup {
             id: checked(&summary.snapshot_id)?.to_owned(),
             bytes,
             added_bytes: summary.data_added,
-        });
-        Ok(message!(v2::SaveSnapshotResponse {
+            ..Default::default()
+        };
+        Ok(wire::SaveSnapshotResponse {
             saved: Some(saved),
             incomplete,
-        }))
+            ..Default::default()
+        })
     }
 
     /// Restores some sources below `directory`, at their paths in the snapshot, and reads them back.
@@ -445,7 +448,7 @@ impl<'a> Repository<'a> {
         Ok(())
     }
 
-    pub(crate) async fn locks(&self) -> Result<Vec<v2::RepositoryLock>, BackupError> {
+    pub(crate) async fn locks(&self) -> Result<Vec<wire::RepositoryLock>, BackupError> {
         let ids = self
             .output(job("list locks --no-lock --quiet", QUERY_TIMEOUT))
             .await?;
@@ -467,11 +470,12 @@ impl<'a> Repository<'a> {
                 .hostname
                 .strip_prefix("skep-")
                 .and_then(|id| id.parse::<NodeId>().ok());
-            locks.push(message!(v2::RepositoryLock {
+            locks.push(wire::RepositoryLock {
                 exclusive: lock.exclusive,
                 node: node.map(WireId::to_bytes),
                 host: lock.hostname,
-            }));
+                ..Default::default()
+            });
         }
         Ok(locks)
     }

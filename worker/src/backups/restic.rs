@@ -13,7 +13,7 @@ use rustix::fs::{CWD, FileType, Mode};
 use skep_proto::backup::{self, Environment, Variables};
 use skep_proto::spec::IoControl;
 use skep_proto::unit::{bytes_text, duration_text};
-use skep_proto::wire::v2::BackupRepository;
+use skep_proto::wire::BackupRepository;
 use skep_runtime::cgroup::{CgroupError, Cgroups, Limits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
@@ -541,20 +541,22 @@ mod tests {
 
     #[test]
     fn a_byte_order_mark_is_no_part_of_the_password() {
-        let repository = skep_proto::message!(BackupRepository {
+        let repository = BackupRepository {
             password: "\u{feff}sesame".to_owned(),
-        });
+            ..Default::default()
+        };
         let variables = environment(&repository, &Vec::new());
         assert!(variables.contains(&("RESTIC_PASSWORD".to_owned(), "sesame".to_owned())));
     }
 
     #[test]
     fn the_cause_of_a_failure_has_no_credential_and_no_stack_trace() {
-        let repository = skep_proto::message!(BackupRepository {
+        let repository = BackupRepository {
             location: "rest:https://host/".to_owned(),
             password: "sesame".to_owned(),
             environment: "RESTIC_REST_USERNAME=anna\nRESTIC_REST_PASSWORD=a/b@c # new".to_owned(),
-        });
+            ..Default::default()
+        };
         let given = Environment::parse(&repository.environment).unwrap();
         let variables = environment(&repository, &given.variables);
         let (_, location) = variables

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use skep_proto::backup::{former_name, is_bind};
 use skep_proto::ids::RequestId;
 use skep_proto::validate;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 use skep_runtime::runtime::{Container, Mounted};
 use tokio::sync::OwnedMutexGuard;
 
@@ -70,7 +70,7 @@ fn exists(path: &Path) -> bool {
 impl Restore {
     pub(crate) async fn open(
         backups: &Backups,
-        message: v2::NodeRestore,
+        message: wire::NodeRestore,
     ) -> Result<Self, BackupError> {
         let invalid = |error: &dyn ToString| BackupError::Refused(error.to_string());
         let id = wire::request_id(&message.id).map_err(|error| invalid(&error))?;

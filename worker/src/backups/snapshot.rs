@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Deserialize;
 use skep_proto::backup::is_bind;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 /// The tag that all of skep's snapshots have.
 const TAG: &str = "skep";
@@ -75,12 +75,12 @@ pub(super) fn paths_of(source: &str) -> [String; 2] {
 }
 
 /// Whether a snapshot holds an image, and is neither a service's backup nor the cluster's state.
-pub(super) fn is_image(entry: &v2::BackupEntry) -> bool {
+pub(super) fn is_image(entry: &wire::BackupEntry) -> bool {
     entry.service.is_empty() && entry.sources.contains_key(IMAGE_FILE)
 }
 
 /// Returns the arguments of `restic backup` that describe a backup.
-pub(super) fn arguments(entry: &v2::BackupEntry) -> Vec<String> {
+pub(super) fn arguments(entry: &wire::BackupEntry) -> Vec<String> {
     let mut tags = vec![
         TAG.to_owned(),
         format!("cluster={}", encode(&entry.cluster)),
@@ -128,7 +128,7 @@ impl Snapshot {
     }
 
     /// Returns `None` if skep did not write it.
-    pub(super) fn entry(self) -> Option<v2::BackupEntry> {
+    pub(super) fn entry(self) -> Option<wire::BackupEntry> {
         let values = |name: &'static str| {
             let tags = self.tags.iter();
             tags.filter_map(move |tag| tag.strip_prefix(name)?.strip_prefix('='))
@@ -143,7 +143,7 @@ impl Snapshot {
         self.has(TAG).then_some(())?;
         let revision = values("revision").find_map(|text| text.parse().ok());
 
-        Some(skep_proto::message!(v2::BackupEntry {
+        Some(wire::BackupEntry {
             cluster: decode(values("cluster").next()?)?,
             service: values("service")
                 .next()
@@ -158,7 +158,8 @@ impl Snapshot {
             revision: revision.unwrap_or(0),
             images: values("image").map(decode).collect::<Option<_>>()?,
             id: self.id.clone(),
-        }))
+            ..Default::default()
+        })
     }
 }
 
@@ -169,7 +170,7 @@ mod tests {
     #[test]
     fn tags_describe_a_backup_whatever_its_paths_contain() {
         let path = "/srv/a,b:c%20[ü]*";
-        let entry = skep_proto::message!(v2::BackupEntry {
+        let entry = wire::BackupEntry {
             id: "abc".to_owned(),
             cluster: "c".to_owned(),
             service: "db".to_owned(),
@@ -181,7 +182,8 @@ mod tests {
             images: vec!["sha256:ab".to_owned()],
             sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),
             origins: [(path.to_owned(), 5)].into(),
-        });
+            ..Default::default()
+        };
         let arguments = arguments(&entry);
         let tags = arguments
             .iter()

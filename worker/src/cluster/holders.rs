@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::image::Digest;
 use skep_proto::node::Role;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::cluster::dial::Dial;
 
@@ -30,29 +30,29 @@ impl Holders {
     pub(crate) async fn ask(dial: &Dial, leader: SocketAddr, image: Digest) -> Option<Self> {
         let call = async {
             let channel = dial(leader, Some(Role::Manager)).await.ok()?;
-            let mut client = v1::dispatch_client::DispatchClient::new(channel);
+            let mut client = wire::dispatch_client::DispatchClient::new(channel);
             let image = image.0.to_vec();
             let name = String::new();
-            let response = client.holders(v1::HoldersRequest { image, name }).await;
+            let response = client.holders(wire::HoldersRequest { image, name }).await;
             Some(response.ok()?.into_inner())
         };
         let response = tokio::time::timeout(QUERY_TIMEOUT, call).await.ok()??;
         Self::read(response)
     }
 
-    fn read(response: v1::HoldersAnswer) -> Option<Self> {
+    fn read(response: wire::HoldersAnswer) -> Option<Self> {
         let mut holders = Self::default();
         for holder in response.holders {
             let state = holder.state();
             let addr = holder.door.map(SocketAddr::try_from).transpose().ok()?;
             match state {
-                v1::HolderState::Up => holders.addrs.extend(addr),
-                v1::HolderState::Down => {
+                wire::HolderState::Up => holders.addrs.extend(addr),
+                wire::HolderState::Down => {
                     holders.fallbacks.extend(addr);
                     holders.down.push(holder.name);
                 }
-                v1::HolderState::Unheard => holders.unheard.push(holder.name),
-                v1::HolderState::Unspecified => {}
+                wire::HolderState::Unheard => holders.unheard.push(holder.name),
+                wire::HolderState::Unspecified => {}
             }
         }
         Some(holders)

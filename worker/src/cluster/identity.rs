@@ -9,10 +9,10 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::BoxFuture;
 use skep_proto::channel::{self, Credentials, Identity, JoinToken, csr};
 use skep_proto::ids::{ClusterId, NodeId, RaftId};
+use skep_proto::level;
 use skep_proto::node::{Availability, Role};
 use skep_proto::unlock::Autolock;
-use skep_proto::wire::{self, successor, v1};
-use skep_proto::{level, message};
+use skep_proto::wire;
 use tokio::sync::watch;
 
 use crate::cluster::dial::Dial;
@@ -92,7 +92,7 @@ pub async fn join(
     node: &JoinOptions,
 ) -> Result<Joined, IdentityFault> {
     let request = csr::request()?;
-    let message = message!(successor::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: request.csr,
         hostname: node.hostname.clone(),
@@ -101,9 +101,10 @@ pub async fn join(
         labels: node.labels.clone(),
         level: level::KNOWN,
         request: wire::WireId::to_bytes(node.request),
-        availability: v1::Availability::from(node.availability).into(),
+        availability: wire::Availability::from(node.availability).into(),
         wireguard: can_encrypt(),
-    });
+        ..Default::default()
+    };
     ask(manager, token, (message, request.key)).await
 }
 
@@ -118,12 +119,13 @@ pub async fn rejoin(
     credentials: &Credentials,
 ) -> Result<Joined, IdentityFault> {
     let request = csr::request_with(&credentials.key)?;
-    let message = message!(successor::JoinRequest {
+    let message = wire::JoinRequest {
         secret: token.secret.to_vec(),
         csr: request.csr,
         level: level::KNOWN,
         former: credentials.chain.first().cloned().unwrap_or_default(),
-    });
+        ..Default::default()
+    };
     // A release without rejoin support treats this as a new node's join, and rejects it because the request has no id.
     ask(manager, token, (message, request.key)).await
 }
@@ -131,10 +133,10 @@ pub async fn rejoin(
 async fn ask(
     manager: SocketAddr,
     token: &JoinToken,
-    (message, key): (successor::JoinRequest, Vec<u8>),
+    (message, key): (wire::JoinRequest, Vec<u8>),
 ) -> Result<Joined, IdentityFault> {
     let channel = channel::connect_pinned(manager, token).await?;
-    let mut client = successor::ca_client::CaClient::new(channel);
+    let mut client = wire::ca_client::CaClient::new(channel);
     let result = client.join(message);
     let response = tokio::time::timeout(REQUEST_TIMEOUT, result).await;
     let response = response
@@ -151,11 +153,11 @@ async fn ask(
         credentials,
         node: wire::id(&response.node, "node")?,
         cluster: wire::id(&response.cluster, "cluster")?,
-        role: wire::enumeration::<v1::Role, _>(response.role, "role")?,
+        role: wire::enumeration::<wire::Role, _>(response.role, "role")?,
         managers: wire::list(response.managers, "managers")?,
         raft: response.raft.map(RaftId),
         lock: wire::optional(response.lock, "lock")?.unwrap_or_default(),
-        availability: wire::enumeration::<v1::Availability, _>(response.availability, "").ok(),
+        availability: wire::enumeration::<wire::Availability, _>(response.availability, "").ok(),
     })
 }
 
@@ -212,9 +214,9 @@ async fn renew_by(
     let call = async {
         let channel = dial(manager, Some(Role::Manager)).await;
         let channel = channel.map_err(|error| tonic::Status::unavailable(error.to_string()))?;
-        let mut client = v1::ca_client::CaClient::new(channel);
-        let (csr, addr) = (request.csr, addr.map(v1::Address::from));
-        client.renew(v1::RenewRequest { csr, door: addr }).await
+        let mut client = wire::ca_client::CaClient::new(channel);
+        let (csr, addr) = (request.csr, addr.map(wire::Address::from));
+        client.renew(wire::RenewRequest { csr, door: addr }).await
     };
     let response = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
     let response = response

@@ -7,8 +7,8 @@ use std::time::Duration;
 use skep_image::{ImageError, Progress, Store, StoredImage};
 use skep_proto::image::{Digest, Image};
 use skep_proto::node::Role;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
+use skep_proto::wire;
+use skep_proto::wire::dispatch_client::DispatchClient;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -62,7 +62,7 @@ impl ClusterImages {
     pub async fn needed(&self, images: &[Digest]) -> Option<Vec<NeededImage>> {
         let mut needed = Vec::new();
         for page in images.chunks(PAGE) {
-            let described = page.iter().map(|digest| v1::ImageCandidate {
+            let described = page.iter().map(|digest| wire::ImageCandidate {
                 digest: digest.0.to_vec(),
                 names: self.store.names_of(digest),
                 ..Default::default()
@@ -71,7 +71,7 @@ impl ClusterImages {
             let call = async {
                 let mut client = self.client().await?;
                 client
-                    .needed_images(v1::ImageCandidates { images })
+                    .needed_images(wire::ImageCandidates { images })
                     .await
                     .ok()
             };
@@ -93,7 +93,7 @@ impl ClusterImages {
 
     /// Returns the cluster's image of a familiar name; `None` also if the leader does not respond, or is too old.
     pub async fn named(&self, name: &str) -> Option<Image> {
-        let request = v1::HoldersRequest {
+        let request = wire::HoldersRequest {
             image: Vec::new(),
             name: name.to_owned(),
         };

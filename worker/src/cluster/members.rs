@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 use tonic::{Request, Status};
 
@@ -94,9 +94,9 @@ impl Members {
         let leader = *self.leader.borrow();
         let call = async {
             let channel = (self.dial)(leader?, Some(Role::Manager)).await.ok()?;
-            let mut client = v1::dispatch_client::DispatchClient::new(channel);
+            let mut client = wire::dispatch_client::DispatchClient::new(channel);
             let node = node.to_bytes();
-            let response = client.belongs(v1::BelongsRequest { node }).await;
+            let response = client.belongs(wire::BelongsRequest { node }).await;
             Some(response.ok()?.into_inner().belongs)
         };
         tokio::time::timeout(QUERY_TIMEOUT, call).await.ok()?

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::node::Role;
 use skep_proto::view::View;
-use skep_proto::wire::v1::endpoint_request::Action;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::endpoint_request::Action;
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Status};
@@ -102,8 +102,8 @@ impl OverlayClient {
         network: &str,
         action: Option<Action>,
         retry_for: Duration,
-    ) -> Result<v1::EndpointAnswer, Status> {
-        let request = v1::EndpointRequest {
+    ) -> Result<wire::EndpointAnswer, Status> {
+        let request = wire::EndpointRequest {
             network: network.to_owned(),
             action,
         };
@@ -135,20 +135,23 @@ impl OverlayClient {
         }
     }
 
-    async fn attempt(&self, request: v1::EndpointRequest) -> Result<v1::EndpointAnswer, Status> {
+    async fn attempt(
+        &self,
+        request: wire::EndpointRequest,
+    ) -> Result<wire::EndpointAnswer, Status> {
         let manager = self
             .manager()
             .ok_or_else(|| Status::unavailable("this node has no session"))?;
         let channel = (self.dial)(manager, Some(Role::Manager)).await;
         let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut client = v1::dispatch_client::DispatchClient::new(channel);
+        let mut client = wire::dispatch_client::DispatchClient::new(channel);
         Ok(client.change_endpoint(request).await?.into_inner())
     }
 
     /// Frees addresses that no interface has any more. The view keeps showing those for which this fails.
     pub(crate) async fn release(&self, grants: Vec<Grant>) {
         let release = |grant: Grant| async move {
-            let action = Action::Detach(v1::DetachContainer {
+            let action = Action::Detach(wire::DetachContainer {
                 container: grant.container.to_bytes(),
                 revision: grant.revision,
             });

@@ -12,7 +12,7 @@ use futures_util::stream::{self, StreamExt};
 use parking_lot::Mutex;
 use skep_image::{BlobStream, ContentRef, Source};
 use skep_proto::image::Digest;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -165,7 +165,7 @@ impl Peers {
             None => Client::new((self.dial)(address, None).await?),
         };
         let digest = digest.0.to_vec();
-        let response = client.fetch(v1::FetchRequest { digest, offset }).await;
+        let response = client.fetch(wire::FetchRequest { digest, offset }).await;
         let response = response.map_err(status_error)?;
         let back = (self.kept.clone(), address, client);
         Ok(chunks(response.into_inner(), back, chunk_timeout))
@@ -174,7 +174,7 @@ impl Peers {
 
 /// Streams the bytes of a blob. After a complete transfer, the connection returns to the cache.
 fn chunks(
-    response: tonic::Streaming<v1::BlobChunk>,
+    response: tonic::Streaming<wire::BlobChunk>,
     back: (PeerCache, SocketAddr, Client),
     chunk_timeout: Duration,
 ) -> BlobStream {

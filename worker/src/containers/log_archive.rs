@@ -15,9 +15,8 @@ use std::{fs, io};
 use parking_lot::Mutex;
 use prost::Message;
 use skep_fs::atomic::replace_unsynced;
-use skep_proto::message;
 use skep_proto::spec::STACK_LABEL;
-use skep_proto::wire::v2::{LogGap, LogGapCause, LogGaps, TaskLog};
+use skep_proto::wire::{LogGap, LogGapCause, LogGaps, TaskLog};
 use skep_runtime::runtime::Container;
 
 use super::table::NAME;
@@ -69,7 +68,7 @@ pub(crate) fn describe(container: &Container) -> TaskLog {
     let label = |name: &str| container.labels().get(name).cloned().unwrap_or_default();
     let ended = container.ended();
     let name = label(NAME);
-    message!(TaskLog {
+    TaskLog {
         task: container.id().to_owned(),
         service_id: label("skep.service"),
         service: label("skep.service.name"),
@@ -82,10 +81,11 @@ pub(crate) fn describe(container: &Container) -> TaskLog {
         ended_ms: millis(
             ended
                 .as_ref()
-                .map_or_else(SystemTime::now, |ended| ended.at)
+                .map_or_else(SystemTime::now, |ended| ended.at),
         ),
         exit_code: ended.map_or(0, |ended| ended.code),
-    })
+        ..Default::default()
+    }
 }
 
 /// Returns the files of a log that have content, newest first, with their sizes.
@@ -146,10 +146,11 @@ pub(crate) fn rotation_gap(
     };
     let mut of = about.clone();
     of.ended_ms = millis(records.first()?.at);
-    Some(message!(LogGap {
+    Some(LogGap {
         of: Some(of),
-        cause: LogGapCause::Rotation.into()
-    }))
+        cause: LogGapCause::Rotation.into(),
+        ..Default::default()
+    })
 }
 
 /// Reads the description of a kept log, or else takes what its directory shows.
@@ -168,11 +169,12 @@ fn read_description(directory: &Path) -> Option<TaskLog> {
         "cannot read the description of a kept log; read the log with: skep task logs {task}"
     );
     let kept_at = directory.metadata().ok()?.modified().ok()?;
-    Some(message!(TaskLog {
+    Some(TaskLog {
         task: task.to_owned(),
         name: "unknown".to_owned(),
         ended_ms: millis(kept_at),
-    }))
+        ..Default::default()
+    })
 }
 
 impl LogArchive {
@@ -365,10 +367,11 @@ impl Index {
         }
         of.task.clear();
         of.name.clone_from(&of.service);
-        gaps.push(message!(LogGap {
+        gaps.push(LogGap {
             of: Some(of),
-            cause: cause.into()
-        }));
+            cause: cause.into(),
+            ..Default::default()
+        });
         gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));
     }
 }

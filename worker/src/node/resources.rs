@@ -10,7 +10,7 @@ use skep_proto::node::{MEMORY_LIMIT_LABEL, NodeDescription};
 use skep_proto::resources::Resources;
 
 /// The label that carries the kernel release.
-pub const KERNEL: &str = skep_proto::wire::successor::KERNEL_LABEL;
+pub const KERNEL: &str = skep_proto::wire::KERNEL_LABEL;
 
 /// Files that list the machine's name servers. The second applies when the first points to systemd-resolved on
 /// loopback.

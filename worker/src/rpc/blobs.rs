@@ -8,7 +8,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use skep_image::{Progress, Store};
 use skep_proto::image::Digest;
 use skep_proto::node::Role;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio::sync::Semaphore;
 use tonic::{Request, Response, Status};
 
@@ -51,13 +51,13 @@ impl BlobServer {
 }
 
 #[tonic::async_trait]
-impl v1::blobs_server::Blobs for BlobServer {
-    type FetchStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
+impl wire::blobs_server::Blobs for BlobServer {
+    type FetchStream = BoxStream<'static, Result<wire::BlobChunk, Status>>;
 
     async fn fetch(
         &self,
-        request: Request<v1::FetchRequest>,
-    ) -> Result<Response<BoxStream<'static, Result<v1::BlobChunk, Status>>>, Status> {
+        request: Request<wire::FetchRequest>,
+    ) -> Result<Response<BoxStream<'static, Result<wire::BlobChunk, Status>>>, Status> {
         self.members.admit(&request).await?;
         let request = request.into_inner();
         let digest = parse_digest(&request.digest)?;
@@ -80,8 +80,8 @@ impl v1::blobs_server::Blobs for BlobServer {
 
     async fn held(
         &self,
-        request: Request<v1::HeldRequest>,
-    ) -> Result<Response<v1::HeldAnswer>, Status> {
+        request: Request<wire::HeldRequest>,
+    ) -> Result<Response<wire::HeldAnswer>, Status> {
         self.members.admit(&request).await?;
         let digests = request.into_inner().digests;
         if digests.len() > MAX_DIGESTS {
@@ -94,23 +94,23 @@ impl v1::blobs_server::Blobs for BlobServer {
             .map(|bytes| parse_digest(bytes))
             .collect::<Result<_, _>>()?;
         let store = self.store.clone();
-        let look = move || -> Vec<v1::HeldBlob> {
+        let look = move || -> Vec<wire::HeldBlob> {
             let held = digests.iter().filter_map(|digest| {
                 let (_, size) = store.open_blob(digest).ok()?;
                 let digest = digest.0.to_vec();
-                Some(v1::HeldBlob { digest, size })
+                Some(wire::HeldBlob { digest, size })
             });
             held.collect()
         };
         let blobs = tokio::task::spawn_blocking(look).await;
         let blobs = blobs.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
-        Ok(Response::new(v1::HeldAnswer { blobs }))
+        Ok(Response::new(wire::HeldAnswer { blobs }))
     }
 
     async fn copy_image(
         &self,
-        request: Request<v1::CopyImageRequest>,
-    ) -> Result<Response<v1::CopyImageAnswer>, Status> {
+        request: Request<wire::CopyImageRequest>,
+    ) -> Result<Response<wire::CopyImageAnswer>, Status> {
         self.members.admit(&request).await?;
         let is_manager = skep_proto::channel::caller(&request)?.role == Role::Manager;
         let Some(cluster) = self.cluster.as_ref().filter(|_| is_manager) else {
@@ -121,7 +121,7 @@ impl v1::blobs_server::Blobs for BlobServer {
         let image = parse_digest(&request.into_inner().image)?;
         let fetched = cluster.fetch(image, &Progress::default()).await;
         fetched.map_err(|error| Status::aborted(skep_proto::error::with_causes(&error)))?;
-        Ok(Response::new(v1::CopyImageAnswer {}))
+        Ok(Response::new(wire::CopyImageAnswer {}))
     }
 }
 
@@ -141,7 +141,7 @@ struct BlobReader {
 }
 
 impl BlobReader {
-    async fn next(mut self) -> Result<Option<(v1::BlobChunk, Self)>, Status> {
+    async fn next(mut self) -> Result<Option<(wire::BlobChunk, Self)>, Status> {
         let turn = Arc::clone(&self.reads).acquire_owned().await;
         let (store, digest, offset) = (self.store.clone(), self.digest, self.offset);
         let read = tokio::task::spawn_blocking(move || {
@@ -157,7 +157,7 @@ impl BlobReader {
         }
         let length = u64::try_from(part.len()).unwrap_or(u64::MAX);
         self.offset = offset.saturating_add(length);
-        let chunk = v1::BlobChunk {
+        let chunk = wire::BlobChunk {
             bytes: Bytes::from(part),
             size: if self.begun { 0 } else { size },
         };

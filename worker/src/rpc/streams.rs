@@ -28,7 +28,7 @@ mod tasks;
 use skep_proto::channel::{self, Connection};
 use skep_proto::engine_api;
 use skep_proto::node::Role;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -143,16 +143,16 @@ impl StreamServer {
 }
 
 #[tonic::async_trait]
-impl v1::containers_server::Containers for StreamServer {
-    type LogsStream = ResponseStream<v1::ContainerLogs>;
-    type ExecStream = ResponseStream<v1::ExecOutput>;
-    type StatsStream = ResponseStream<v1::ContainerStatsAnswer>;
-    type ProbeStream = ResponseStream<v1::Probed>;
+impl wire::containers_server::Containers for StreamServer {
+    type LogsStream = ResponseStream<wire::ContainerLogs>;
+    type ExecStream = ResponseStream<wire::ExecOutput>;
+    type StatsStream = ResponseStream<wire::ContainerStatsAnswer>;
+    type ProbeStream = ResponseStream<wire::Probed>;
 
     async fn list(
         &self,
-        request: Request<v1::ListContainersRequest>,
-    ) -> Result<Response<v1::ListContainersAnswer>, Status> {
+        request: Request<wire::ListContainersRequest>,
+    ) -> Result<Response<wire::ListContainersAnswer>, Status> {
         self.admit(&request)?;
         let mut containers = match &self.sources {
             Some(sources) => list::entries(self.containers.tasks.all(), sources).await,
@@ -172,22 +172,22 @@ impl v1::containers_server::Containers for StreamServer {
         if let Some(standalone) = &self.summarized {
             for container in &standalone.all() {
                 let entry = describe::entry(standalone, container);
-                containers.push(v1::ContainerEntry {
+                containers.push(wire::ContainerEntry {
                     name: entry.name,
                     state: entry.state,
-                    standalone: Some(v1::StandaloneState::default()),
+                    standalone: Some(wire::StandaloneState::default()),
                     ..v1::ContainerEntry::default()
                 });
             }
         }
         containers.sort_by_key(|entry| std::cmp::Reverse(entry.created_ms));
-        Ok(Response::new(v1::ListContainersAnswer { containers }))
+        Ok(Response::new(wire::ListContainersAnswer { containers }))
     }
 
     async fn inspect(
         &self,
-        request: Request<v1::InspectContainerRequest>,
-    ) -> Result<Response<v1::InspectContainerAnswer>, Status> {
+        request: Request<wire::InspectContainerRequest>,
+    ) -> Result<Response<wire::InspectContainerAnswer>, Status> {
         self.admit(&request)?;
         let container = self.served(&request.get_ref().reference)?;
         let details = container.inspect(engine_api::is_caller(&request)).await?;
@@ -196,8 +196,8 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn logs(
         &self,
-        request: Request<v1::ContainerLogsRequest>,
-    ) -> Result<Response<ResponseStream<v1::ContainerLogs>>, Status> {
+        request: Request<wire::ContainerLogsRequest>,
+    ) -> Result<Response<ResponseStream<wire::ContainerLogs>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let log = self.served(&message.reference)?.log()?;
@@ -207,8 +207,8 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn exec(
         &self,
-        request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
+        request: Request<Streaming<wire::ExecInput>>,
+    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
         self.admit(&request)?;
         let follows = engine_api::is_caller(&request);
         let mut input = request.into_inner();
@@ -221,8 +221,8 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn stats(
         &self,
-        request: Request<v1::ContainerStatsRequest>,
-    ) -> Result<Response<ResponseStream<v1::ContainerStatsAnswer>>, Status> {
+        request: Request<wire::ContainerStatsRequest>,
+    ) -> Result<Response<ResponseStream<wire::ContainerStatsAnswer>>, Status> {
         self.admit(&request)?;
         let is_immediate = engine_api::is_caller(&request);
         let message = request.into_inner();
@@ -238,8 +238,8 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn probe(
         &self,
-        request: Request<v1::ProbeRequest>,
-    ) -> Result<Response<ResponseStream<v1::Probed>>, Status> {
+        request: Request<wire::ProbeRequest>,
+    ) -> Result<Response<ResponseStream<wire::Probed>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let inside = message
@@ -252,8 +252,8 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn diagnose_network(
         &self,
-        request: Request<v1::DiagnoseNetworkRequest>,
-    ) -> Result<Response<v1::DiagnoseNetworkAnswer>, Status> {
+        request: Request<wire::DiagnoseNetworkRequest>,
+    ) -> Result<Response<wire::DiagnoseNetworkAnswer>, Status> {
         self.admit(&request)?;
         let sources = self.sources()?;
         let response = sources.diagnosis.run(sources.node, request.into_inner());
@@ -262,26 +262,26 @@ impl v1::containers_server::Containers for StreamServer {
 
     async fn top(
         &self,
-        request: Request<v1::ContainerTopRequest>,
-    ) -> Result<Response<v1::ContainerTopAnswer>, Status> {
+        request: Request<wire::ContainerTopRequest>,
+    ) -> Result<Response<wire::ContainerTopAnswer>, Status> {
         self.admit(&request)?;
         let container = self.find(&request.into_inner().reference)?;
         if container.ended().is_some() {
             return Err(Status::failed_precondition("the container is not running"));
         }
         let processes = processes::of(container).await?;
-        Ok(Response::new(v1::ContainerTopAnswer { processes }))
+        Ok(Response::new(wire::ContainerTopAnswer { processes }))
     }
 
     async fn act(
         &self,
-        request: Request<v1::ContainerActRequest>,
-    ) -> Result<Response<v1::ContainerActAnswer>, Status> {
+        request: Request<wire::ContainerActRequest>,
+    ) -> Result<Response<wire::ContainerActAnswer>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let what = message.what;
         let what = what.ok_or_else(|| Status::invalid_argument("what: the field is missing"))?;
-        let mut response = v1::ContainerActAnswer::default();
+        let mut response = wire::ContainerActAnswer::default();
         for reference in message.references {
             let done = async { self.served(&reference)?.act(&what).await }.await;
             match done.map_err(|status| status.message().to_owned()) {

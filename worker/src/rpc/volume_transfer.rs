@@ -16,9 +16,9 @@ use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
 use skep_proto::volume_plugin::{SCOPE_LABEL, Scope};
-use skep_proto::wire::v1::VolumeStep;
-use skep_proto::wire::v1::volume_transfer_client::VolumeTransferClient;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::VolumeStep;
+use skep_proto::wire::volume_transfer_client::VolumeTransferClient;
+use skep_proto::wire::{self, WireError};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -147,7 +147,7 @@ impl TransferServer {
     /// Sends a volume until the target has verified it, or once if no verification is requested.
     async fn send(
         &self,
-        request: &v1::SendVolumeRequest,
+        request: &wire::SendVolumeRequest,
         target: SocketAddr,
         pass: &Arc<Pass>,
     ) -> Result<(), Status> {
@@ -197,7 +197,7 @@ impl TransferServer {
 
     async fn send_once(
         &self,
-        request: &v1::SendVolumeRequest,
+        request: &wire::SendVolumeRequest,
         verification: Verification,
         target: SocketAddr,
         before: Sent,
@@ -291,13 +291,13 @@ fn run_step(
 }
 
 #[tonic::async_trait]
-impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
-    type SendVolumeStream = ReceiverStream<Result<v1::VolumeProgress, Status>>;
+impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
+    type SendVolumeStream = ReceiverStream<Result<wire::VolumeProgress, Status>>;
 
     async fn shared_volumes(
         &self,
-        request: Request<v1::SharedVolumesRequest>,
-    ) -> Result<Response<v1::SelectedVolumes>, Status> {
+        request: Request<wire::SharedVolumesRequest>,
+    ) -> Result<Response<wire::SelectedVolumes>, Status> {
         self.admit_manager(&request)?;
         let volumes = self.0.volumes.clone();
         let all = blocking(move || volumes.list()).await?.into_iter();
@@ -306,13 +306,13 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
             None => !it.options.is_empty(),
         };
         let names = all.filter(is_shared).map(|it| it.name).collect();
-        Ok(Response::new(v1::SelectedVolumes { names }))
+        Ok(Response::new(wire::SelectedVolumes { names }))
     }
 
     async fn step(
         &self,
-        request: Request<v1::VolumeStepRequest>,
-    ) -> Result<Response<v1::SelectedVolumes>, Status> {
+        request: Request<wire::VolumeStepRequest>,
+    ) -> Result<Response<wire::SelectedVolumes>, Status> {
         self.admit_manager(&request)?;
         let message = request.into_inner();
         let (step, peer) = (
@@ -339,15 +339,15 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
             }
             Ok(names)
         });
-        Ok(Response::new(v1::SelectedVolumes {
+        Ok(Response::new(wire::SelectedVolumes {
             names: names.await?,
         }))
     }
 
     async fn send_volume(
         &self,
-        request: Request<v1::SendVolumeRequest>,
-    ) -> Result<Response<ReceiverStream<Result<v1::VolumeProgress, Status>>>, Status> {
+        request: Request<wire::SendVolumeRequest>,
+    ) -> Result<Response<ReceiverStream<Result<wire::VolumeProgress, Status>>>, Status> {
         self.admit_manager(&request)?;
         let (server, message) = (self.clone(), request.into_inner());
         let target = wire::message(message.target.clone(), "target").map_err(malformed)?;
@@ -355,7 +355,7 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
         tokio::spawn(async move {
             let pass = Arc::new(Pass::default());
             let _ends_the_reader = pass.cancelled.clone().drop_guard();
-            let progress = |finished| v1::VolumeProgress {
+            let progress = |finished| wire::VolumeProgress {
                 name: message.name.clone(),
                 done: pass.done.load(Ordering::Relaxed),
                 total: pass.total.load(Ordering::Relaxed),
@@ -380,8 +380,8 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
 
     async fn receive_volume(
         &self,
-        request: Request<Streaming<v1::VolumeChunk>>,
-    ) -> Result<Response<v1::ReceiveVolumeAnswer>, Status> {
+        request: Request<Streaming<wire::VolumeChunk>>,
+    ) -> Result<Response<wire::ReceiveVolumeAnswer>, Status> {
         let caller = channel::caller(&request)?.node;
         if !self.0.grants.lock().values().any(|it| it.source == caller) {
             return Err(not_expected(caller));
@@ -419,7 +419,7 @@ impl v1::volume_transfer_server::VolumeTransfer for TransferServer {
             grant.revoked.run_until_cancelled(all).await;
         };
         let (verified, ()) = tokio::join!(written, forward);
-        Ok(Response::new(v1::ReceiveVolumeAnswer {
+        Ok(Response::new(wire::ReceiveVolumeAnswer {
             verified: verified?,
         }))
     }

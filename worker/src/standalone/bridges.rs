@@ -11,7 +11,7 @@ use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
 use skep_proto::validate::{self, Invalid};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::bridge_table::{BridgeTable, Member, attachment};
 use super::record::{FORMAT, Record, Records};
@@ -32,7 +32,7 @@ impl Config {
             let bytes = bytes.unwrap_or_default();
             let message = bytes
                 .strip_prefix(&[FORMAT])
-                .and_then(|it| v1::Network::decode(it).ok());
+                .and_then(|it| wire::Network::decode(it).ok());
             match message.and_then(|it| Network::try_from(it).ok()) {
                 Some(network) => drop(table.networks.insert(id, network)),
                 None => table.damage.push(format!(
@@ -163,7 +163,7 @@ impl StandaloneRunner {
         }
         let id = NetworkId::new(rand::random());
         let network = self.change_bridges(|table| table.add(id, spec, wall_now()))?;
-        let bytes = [vec![FORMAT], v1::Network::from(&network).encode_to_vec()].concat();
+        let bytes = [vec![FORMAT], wire::Network::from(&network).encode_to_vec()].concat();
         let records = self.shared.config.bridge_records();
         let saved = off_runtime(move || {
             records

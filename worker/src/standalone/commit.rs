@@ -10,7 +10,7 @@ use skep_image::{ImageConfig, Store, StoredImage, familiar};
 use skep_proto::ids::TaskId;
 use skep_proto::image::{Digest, ImageRef};
 use skep_proto::validate::Invalid;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use skep_runtime::runtime::Container;
 
 use super::files::RUNTIME_FILES;
@@ -24,7 +24,7 @@ impl StandaloneRunner {
     pub(crate) async fn commit(
         &self,
         entry: &Entry,
-        request: v1::CommitContainerRequest,
+        request: wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
         let _turn = entry.live_turn().await?;
         let (id, record) = (entry.id, entry.record());
@@ -60,7 +60,7 @@ impl Source<'_> {
     pub(super) async fn commit(
         self,
         store: &Store,
-        request: &v1::CommitContainerRequest,
+        request: &wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
         if !request.name.is_empty() {
             Reference::check_tag(&request.name).map_err(|reason| Invalid {
@@ -116,7 +116,7 @@ impl Source<'_> {
 /// Returns the details of a commit's event.
 pub(super) fn details(
     image: &StoredImage,
-    request: v1::CommitContainerRequest,
+    request: wire::CommitContainerRequest,
 ) -> [(&'static str, String); 3] {
     [
         ("comment", request.message),
@@ -128,7 +128,7 @@ pub(super) fn details(
 /// Applies the configuration and then the instructions of a request.
 fn configure(
     mut config: ImageConfig,
-    request: &v1::CommitContainerRequest,
+    request: &wire::CommitContainerRequest,
 ) -> Result<ImageConfig, Invalid> {
     if !request.config.is_empty() {
         let given = serde_json::from_str::<ImageConfig>(&request.config);
@@ -166,7 +166,7 @@ fn configure(
 }
 
 /// Returns the entry for the image's history.
-fn step(command: &[String], request: &v1::CommitContainerRequest) -> Map<String, Value> {
+fn step(command: &[String], request: &wire::CommitContainerRequest) -> Map<String, Value> {
     let fields = [
         ("created", jiff::Timestamp::now().to_string()),
         ("created_by", command.join(" ")),
@@ -248,7 +248,7 @@ mod tests {
         let inherited =
             json!({ "Entrypoint": ["/init"], "Cmd": ["serve"], "Env": ["A=1"], "User": "app" });
         let inherited: ImageConfig = serde_json::from_value(inherited).unwrap();
-        let mut request = v1::CommitContainerRequest {
+        let mut request = wire::CommitContainerRequest {
             config: json!({ "Cmd": ["check"], "Env": ["B=2"], "User": "", "WorkingDir": "/a" })
                 .to_string(),
             changes: vec!["WORKDIR b".into()],

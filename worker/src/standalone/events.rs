@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::standalone::BRIDGE;
-use skep_proto::wire::v1::ContainerEvent;
+use skep_proto::wire::ContainerEvent;
 use tokio::sync::watch;
 
 use super::{Entry, Error, Found, Shared, Standalone, StandaloneRunner};

@@ -9,7 +9,7 @@ use skep_image::StoredImage;
 use skep_proto::endpoint::EndpointConfig;
 use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::Restart;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use skep_runtime::runtime::Container;
 
 use super::files::Change;
@@ -122,7 +122,7 @@ impl Handle {
     /// Stores its files as an image.
     pub(crate) async fn commit(
         self,
-        request: v1::CommitContainerRequest,
+        request: wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
         match self.owner {
             Owner::Task(task) => task.commit(request).await,
@@ -228,7 +228,7 @@ impl Handle {
     }
 
     /// Waits for a condition, and returns the exit code. Nothing that happens after the call is missed.
-    pub(crate) fn wait(self, condition: v1::WaitCondition) -> BoxFuture<'static, i32> {
+    pub(crate) fn wait(self, condition: wire::WaitCondition) -> BoxFuture<'static, i32> {
         let entry = match self.owner {
             Owner::Task(task) => return Box::pin(task.wait(condition)),
             Owner::User(entry) => entry,
@@ -237,12 +237,12 @@ impl Handle {
         let exits = entry.status().exits;
         Box::pin(async move {
             let reached = entry.until(|status| match condition {
-                v1::WaitCondition::Unspecified => {
+                wire::WaitCondition::Unspecified => {
                     status.exits != exits
                         || matches!(status.phase, Phase::Stopped | Phase::Removing)
                 }
-                v1::WaitCondition::NextExit => status.exits != exits,
-                v1::WaitCondition::Removed => false,
+                wire::WaitCondition::NextExit => status.exits != exits,
+                wire::WaitCondition::Removed => false,
             });
             reached.await.record.history.exit_code
         })

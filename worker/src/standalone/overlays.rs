@@ -14,8 +14,8 @@ use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig};
 use skep_proto::ids::TaskId;
 use skep_proto::network::Network;
 use skep_proto::view::NetworkView;
-use skep_proto::wire::v1::endpoint_request::Action;
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::endpoint_request::Action;
+use skep_proto::wire::{self, WireId};
 use tokio::time::Instant;
 use tonic::Code;
 
@@ -112,7 +112,7 @@ impl StandaloneRunner {
         used: &EndpointConfig,
         retry_for: Duration,
     ) -> Result<AssignedAttachment, Error> {
-        let action = Action::Attach(v1::AttachContainer {
+        let action = Action::Attach(wire::AttachContainer {
             container: id.to_standalone().to_bytes(),
             name: record.name.clone(),
             hostname: record.spec.task.container.hostname.clone(),

@@ -16,7 +16,7 @@ use skep_fs::atomic;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource, PortSpec};
 use skep_proto::standalone::StandaloneSpec;
-use skep_proto::wire::{self, WireError, v1};
+use skep_proto::wire::{self, WireError};
 
 use super::reserve;
 
@@ -100,11 +100,11 @@ struct Stored {
     #[prost(string, tag = "1")]
     name: String,
     #[prost(message, optional, tag = "2")]
-    spec: Option<v1::StandaloneSpec>,
+    spec: Option<wire::StandaloneSpec>,
     #[prost(message, repeated, tag = "3")]
-    mounts: Vec<v1::Mount>,
+    mounts: Vec<wire::Mount>,
     #[prost(message, repeated, tag = "4")]
-    ports: Vec<v1::PortSpec>,
+    ports: Vec<wire::PortSpec>,
     #[prost(message, optional, tag = "5")]
     history: Option<History>,
 }

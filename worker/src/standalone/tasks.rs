@@ -14,7 +14,7 @@ use skep_proto::expand::TemplateContext;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{RestartCondition, TaskSpec};
 use skep_proto::standalone::StandaloneSpec;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use skep_runtime::runtime::{Container, State};
 use tokio::sync::watch;
 
@@ -149,18 +149,18 @@ impl TaskContainer {
     }
 
     /// Describes its task.
-    pub(crate) fn describe(&self) -> Result<v1::TaskEntry, Error> {
+    pub(crate) fn describe(&self) -> Result<wire::TaskEntry, Error> {
         let assigned = self.assigned()?;
-        let addresses = assigned.attachments.iter().map(|it| v1::NetworkAddress {
+        let addresses = assigned.attachments.iter().map(|it| wire::NetworkAddress {
             network: it.network.to_bytes(),
             address: it.address.octets().to_vec(),
         });
-        let task = v1::Task {
+        let task = wire::Task {
             id: self.id.to_bytes(),
             service: assigned.service.to_bytes(),
             slot: Some(assigned.slot.into()),
             node: Some(self.sources.node.to_bytes()),
-            desired: v1::TaskState::from(assigned.desired).into(),
+            desired: wire::TaskState::from(assigned.desired).into(),
             status: self
                 .sources
                 .outbox
@@ -170,7 +170,7 @@ impl TaskContainer {
             attachments: addresses.collect(),
             ..Default::default()
         };
-        Ok(v1::TaskEntry {
+        Ok(wire::TaskEntry {
             task: Some(task),
             service_name: assigned.service_name.clone(),
             spec: Some((&*assigned.spec).into()),
@@ -268,12 +268,12 @@ impl TaskContainer {
     }
 
     /// Waits for a condition, and returns the exit code. Nothing that happens after the call is missed.
-    pub(crate) fn wait(self, condition: v1::WaitCondition) -> impl Future<Output = i32> {
-        let awaits_start = condition == v1::WaitCondition::NextExit && self.run.ended().is_some();
+    pub(crate) fn wait(self, condition: wire::WaitCondition) -> impl Future<Output = i32> {
+        let awaits_start = condition == wire::WaitCondition::NextExit && self.run.ended().is_some();
         async move {
             let code = self.run.wait().await.code;
             let mut events = self.node.subscribe(None);
-            let removal = condition == v1::WaitCondition::Removed;
+            let removal = condition == wire::WaitCondition::Removed;
             while let Some(found) = self
                 .node
                 .find(self.run.id())
@@ -339,7 +339,7 @@ impl TaskContainer {
 
     pub(crate) async fn commit(
         &self,
-        request: v1::CommitContainerRequest,
+        request: wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
         let (task, inherited) = self.settings()?;
         let source = commit::Source {

@@ -150,7 +150,7 @@ impl Volumes {
     }
 
     /// Notes that a copy is current for a slot, for the managers that this machine joins later. Blocks.
-    pub(crate) fn note_current(&self, current: &skep_proto::wire::v2::CurrentCopy) {
+    pub(crate) fn note_current(&self, current: &skep_proto::wire::CurrentCopy) {
         let Some(node) = self.node() else {
             return;
         };

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::volume_users_client::VolumeUsersClient;
+use skep_proto::wire;
+use skep_proto::wire::volume_users_client::VolumeUsersClient;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
@@ -54,7 +54,7 @@ impl Volumes {
     pub(super) fn users_without_container(
         &self,
         name: &str,
-        copy: Option<&v2::VolumeCopy>,
+        copy: Option<&wire::VolumeCopy>,
     ) -> Vec<String> {
         let dir = self.place(name);
         let uses = dir.stored_uses();
@@ -69,10 +69,10 @@ impl Volumes {
 }
 
 /// Returns the leader's records of the copies on this node, by name.
-async fn own_copies(leader: Channel) -> Option<BTreeMap<String, v2::VolumeCopy>> {
+async fn own_copies(leader: Channel) -> Option<BTreeMap<String, wire::VolumeCopy>> {
     let mut client = VolumeUsersClient::new(leader).max_decoding_message_size(MAX_RESPONSE_BYTES);
     let response = client
-        .list_own_copies(v2::ListOwnCopiesRequest::default())
+        .list_own_copies(wire::ListOwnCopiesRequest::default())
         .await;
     let copies = response.ok()?.into_inner().copies.into_iter();
     Some(copies.map(|copy| (copy.name.clone(), copy)).collect())

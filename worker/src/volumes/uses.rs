@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::wire::v2::{self, CopyStatus, VolumeLoss};
+use skep_proto::wire::{self, CopyStatus, VolumeLoss};
 
 /// Slots that are noted; those that used it longest ago go first.
 const MAX_USES: usize = 1024;
@@ -111,7 +111,7 @@ impl Uses {
         &self,
         name: &str,
         node: Option<NodeId>,
-        copy: Option<&v2::VolumeCopy>,
+        copy: Option<&wire::VolumeCopy>,
         was_moved: bool,
     ) -> Vec<String> {
         if let Some(original) = original_name(name) {

@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_proto::message;
-use skep_proto::wire::v2::node_backups_server::NodeBackups;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
+use skep_proto::wire::node_backups_server::NodeBackups;
 use tonic::{Request, Response, Status};
 
 use super::Worker;
@@ -45,7 +44,10 @@ impl BackupServer {
         Ok(request.into_inner())
     }
 
-    fn repository(&self, settings: Option<v2::BackupRepository>) -> Result<Repository<'_>, Status> {
+    fn repository(
+        &self,
+        settings: Option<wire::BackupRepository>,
+    ) -> Result<Repository<'_>, Status> {
         Ok(Repository::new(&self.backups, settings)?)
     }
 
@@ -63,65 +65,69 @@ fn malformed(error: wire::WireError) -> Status {
 impl NodeBackups for BackupServer {
     async fn inspect_restic(
         &self,
-        request: Request<v2::InspectResticRequest>,
-    ) -> RpcResult<v2::InspectResticResponse> {
+        request: Request<wire::InspectResticRequest>,
+    ) -> RpcResult<wire::InspectResticResponse> {
         let message = self.admit(request)?;
         Ok(Response::new(self.backups.inspect(message).await?))
     }
 
     async fn open_repository(
         &self,
-        request: Request<v2::RepositoryRequest>,
-    ) -> RpcResult<v2::OpenRepositoryResponse> {
+        request: Request<wire::RepositoryRequest>,
+    ) -> RpcResult<wire::OpenRepositoryResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
         let created = repository.open_or_create().await?;
-        Ok(Response::new(message!(v2::OpenRepositoryResponse {
-            created
-        })))
+        Ok(Response::new(wire::OpenRepositoryResponse {
+            created,
+            ..Default::default()
+        }))
     }
 
     async fn list_locks(
         &self,
-        request: Request<v2::RepositoryRequest>,
-    ) -> RpcResult<v2::ListLocksResponse> {
+        request: Request<wire::RepositoryRequest>,
+    ) -> RpcResult<wire::ListLocksResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
         let locks = repository.locks().await?;
-        Ok(Response::new(message!(v2::ListLocksResponse { locks })))
+        Ok(Response::new(wire::ListLocksResponse {
+            locks,
+            ..Default::default()
+        }))
     }
 
     async fn remove_locks(
         &self,
-        request: Request<v2::RemoveLocksRequest>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+        request: Request<wire::RemoveLocksRequest>,
+    ) -> RpcResult<wire::NodeBackupResponse> {
         let message = self.admit(request)?;
         let holder = message.node.map(|id| wire::id(&id, "node")).transpose();
         let repository = self.repository(message.repository)?;
         repository.unlock(holder.map_err(malformed)?).await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        Ok(Response::new(wire::NodeBackupResponse::default()))
     }
 
     async fn list_snapshots(
         &self,
-        request: Request<v2::RepositoryRequest>,
-    ) -> RpcResult<v2::ListBackupsResponse> {
+        request: Request<wire::RepositoryRequest>,
+    ) -> RpcResult<wire::ListBackupsResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
         Ok(Response::new(repository.list().await?))
     }
 
     async fn forget_snapshots(
         &self,
-        request: Request<v2::ForgetSnapshotsRequest>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+        request: Request<wire::ForgetSnapshotsRequest>,
+    ) -> RpcResult<wire::NodeBackupResponse> {
         let message = self.admit(request)?;
         let repository = self.repository(message.repository)?;
         repository.forget(&message.ids, message.prune).await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        Ok(Response::new(wire::NodeBackupResponse::default()))
     }
 
     async fn save_snapshot(
         &self,
-        request: Request<v2::SaveSnapshotRequest>,
-    ) -> RpcResult<v2::SaveSnapshotResponse> {
+        request: Request<wire::SaveSnapshotRequest>,
+    ) -> RpcResult<wire::SaveSnapshotResponse> {
         let message = self.admit(request)?;
         Ok(Response::new(
             self.backups.save(message, &self.images).await?,
@@ -130,91 +136,96 @@ impl NodeBackups for BackupServer {
 
     async fn discard_staging(
         &self,
-        request: Request<v2::DiscardStagingRequest>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+        request: Request<wire::DiscardStagingRequest>,
+    ) -> RpcResult<wire::NodeBackupResponse> {
         let service = self.admit(request)?.service;
         self.backups.discard_staging(&service).await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        Ok(Response::new(wire::NodeBackupResponse::default()))
     }
 
     async fn fetch_snapshot(
         &self,
-        request: Request<v2::FetchSnapshotRequest>,
-    ) -> RpcResult<v2::FetchSnapshotResponse> {
+        request: Request<wire::FetchSnapshotRequest>,
+    ) -> RpcResult<wire::FetchSnapshotResponse> {
         let message = self.admit(request)?;
         let repository = self.repository(message.repository)?;
         let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
         let copies = restore.fetch(&repository, &message.snapshot).await?;
         self.report_volumes().await?;
-        Ok(Response::new(message!(v2::FetchSnapshotResponse {
-            copies
-        })))
+        Ok(Response::new(wire::FetchSnapshotResponse {
+            copies,
+            ..Default::default()
+        }))
     }
 
     async fn load_dump(
         &self,
-        request: Request<v2::LoadDumpRequest>,
-    ) -> RpcResult<v2::LoadDumpResponse> {
+        request: Request<wire::LoadDumpRequest>,
+    ) -> RpcResult<wire::LoadDumpResponse> {
         let mut message = self.admit(request)?;
         let restore =
             Restore::open(&self.backups, message.restore.take().unwrap_or_default()).await?;
         let missing_bytes = restore.load(message).await?;
-        Ok(Response::new(message!(v2::LoadDumpResponse {
-            missing_bytes
-        })))
+        Ok(Response::new(wire::LoadDumpResponse {
+            missing_bytes,
+            ..Default::default()
+        }))
     }
 
     async fn check_repository(
         &self,
-        request: Request<v2::CheckRepositoryRequest>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+        request: Request<wire::CheckRepositoryRequest>,
+    ) -> RpcResult<wire::NodeBackupResponse> {
         let message = self.admit(request)?;
         self.repository(message.repository)?
             .check(message.part, message.parts)
             .await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        Ok(Response::new(wire::NodeBackupResponse::default()))
     }
 
     async fn get_backup_progress(
         &self,
-        request: Request<v2::GetBackupProgressRequest>,
-    ) -> RpcResult<v2::GetBackupProgressResponse> {
+        request: Request<wire::GetBackupProgressRequest>,
+    ) -> RpcResult<wire::GetBackupProgressResponse> {
         let progress = self.backups.progress(self.admit(request)?.service);
-        Ok(Response::new(message!(v2::GetBackupProgressResponse {
-            progress
-        })))
+        Ok(Response::new(wire::GetBackupProgressResponse {
+            progress,
+            ..Default::default()
+        }))
     }
 
     async fn install_restore(
         &self,
-        request: Request<v2::NodeRestore>,
-    ) -> RpcResult<v2::InstallRestoreResponse> {
+        request: Request<wire::NodeRestore>,
+    ) -> RpcResult<wire::InstallRestoreResponse> {
         let restore = Restore::open(&self.backups, self.admit(request)?).await?;
         let renamed = restore.install().await?;
         self.report_volumes().await?;
-        Ok(Response::new(message!(v2::InstallRestoreResponse {
-            renamed
-        })))
+        Ok(Response::new(wire::InstallRestoreResponse {
+            renamed,
+            ..Default::default()
+        }))
     }
 
     async fn discard_restore(
         &self,
-        request: Request<v2::NodeRestore>,
-    ) -> RpcResult<v2::NodeBackupResponse> {
+        request: Request<wire::NodeRestore>,
+    ) -> RpcResult<wire::NodeBackupResponse> {
         let restore = Restore::open(&self.backups, self.admit(request)?).await?;
         restore.discard().await?;
         self.report_volumes().await?;
-        Ok(Response::new(v2::NodeBackupResponse::default()))
+        Ok(Response::new(wire::NodeBackupResponse::default()))
     }
 
     async fn inspect_health_check(
         &self,
-        request: Request<v2::InspectHealthCheckRequest>,
-    ) -> RpcResult<v2::InspectHealthCheckResponse> {
+        request: Request<wire::InspectHealthCheckRequest>,
+    ) -> RpcResult<wire::InspectHealthCheckResponse> {
         let task = wire::id(&self.admit(request)?.task, "task").map_err(malformed)?;
         let has_check = self.healths.of(task).is_some();
-        Ok(Response::new(message!(v2::InspectHealthCheckResponse {
-            has_check
-        })))
+        Ok(Response::new(wire::InspectHealthCheckResponse {
+            has_check,
+            ..Default::default()
+        }))
     }
 }

@@ -5,9 +5,8 @@ use std::sync::{Arc, Weak};
 use prost::Message;
 use skep_netd::LinuxKernel;
 use skep_proto::assignment::AssignedTask;
-use skep_proto::message;
-use skep_proto::wire::v2::node_images_server::NodeImages;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::node_images_server::NodeImages;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -41,8 +40,8 @@ impl Worker {
 impl NodeImages for PullServer {
     async fn list_image_volumes(
         &self,
-        request: Request<v2::ListImageVolumesRequest>,
-    ) -> Result<Response<v2::ListImageVolumesResponse>, Status> {
+        request: Request<wire::ListImageVolumesRequest>,
+    ) -> Result<Response<wire::ListImageVolumesResponse>, Status> {
         self.transfer.admit_manager(&request)?;
         let text = &request.get_ref().digest;
         let image = text
@@ -53,19 +52,20 @@ impl NodeImages for PullServer {
             image.ok_or_else(|| Status::not_found(format!("this node has no image {text}")))?;
 
         let paths = image.config.volumes.keys().cloned().collect();
-        Ok(Response::new(message!(v2::ListImageVolumesResponse {
-            paths
-        })))
+        Ok(Response::new(wire::ListImageVolumesResponse {
+            paths,
+            ..Default::default()
+        }))
     }
 
     async fn pull_image(
         &self,
-        request: Request<v2::PullImageRequest>,
-    ) -> Result<Response<v2::PullImageResponse>, Status> {
+        request: Request<wire::PullImageRequest>,
+    ) -> Result<Response<wire::PullImageResponse>, Status> {
         self.transfer.admit_manager(&request)?;
         let malformed =
             |error: &dyn std::fmt::Display| Status::invalid_argument(format!("task: {error}"));
-        let task = v1::AssignedTask::decode(request.get_ref().task.as_slice());
+        let task = wire::AssignedTask::decode(request.get_ref().task.as_slice());
         let task = AssignedTask::try_from(task.map_err(|it| malformed(&it))?);
         let request = container_request(&task.map_err(|it| malformed(&it))?);
         let stopped = || Status::unavailable("the daemon is shutting down");
@@ -78,7 +78,7 @@ impl NodeImages for PullServer {
             _ = stopping.wait_for(|it| *it) => return Err(stopped()),
         };
         match pulled {
-            Ok(()) => Ok(Response::new(v2::PullImageResponse::default())),
+            Ok(()) => Ok(Response::new(wire::PullImageResponse::default())),
             Err(error) if error.passes() => Err(Status::unavailable(error.to_string())),
             Err(error) => Err(Status::failed_precondition(error.to_string())),
         }

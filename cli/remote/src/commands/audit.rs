@@ -7,8 +7,7 @@ use clap::Args;
 use jiff::Timestamp;
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::Client;
 use crate::args::objects::ListArgs;
@@ -52,8 +51,8 @@ struct AuditRow {
     object: String,
 }
 
-impl From<v2::AuditEntry> for AuditRow {
-    fn from(entry: v2::AuditEntry) -> Self {
+impl From<wire::AuditEntry> for AuditRow {
+    fn from(entry: wire::AuditEntry) -> Self {
         Self {
             time: format!(
                 "{:.0}",
@@ -81,20 +80,21 @@ pub(super) async fn run(client: &Client, args: AuditArgs) -> anyhow::Result<Exit
     let default = args.since.is_none().then_some(DEFAULT_TAIL);
     let is_default = args.tail.is_none();
     let mut left = args.tail.map_or(default, |tail| tail.0).unwrap_or(u64::MAX);
-    let mut query = message!(v2::AuditQuery {
+    let mut query = wire::AuditQuery {
         since_ns: args.since.unwrap_or(0),
         before_ns: args.until,
         by: args.by.unwrap_or_default(),
         object: args.object.unwrap_or_default(),
         only_refused: args.refused,
-    });
+        ..Default::default()
+    };
 
     let mut rows = Vec::new();
     let mut silent = BTreeMap::new();
     while left > 0 {
         query.limit = u32::try_from(left)
             .unwrap_or(u32::MAX)
-            .min(v2::AuditQuery::MAX_LIMIT);
+            .min(wire::AuditQuery::MAX_LIMIT);
         let page = client.api().call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
         let count = page.entries.len() as u64;
         query.before_ns = page.entries.last().map(|entry| entry.at_ns);

@@ -11,12 +11,11 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use skep_client::{Code, rpc};
 use skep_deploy::stack::apply;
-use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 use skep_proto::unit::{bytes_text, duration_text};
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 
 use super::client::{Client, code_of};
 use super::rows::{self, ago};
@@ -131,7 +130,7 @@ fn warn(warnings: &[String]) {
 
 /// Fails if the leader's release would ignore the fields of feature level 9 in a request.
 async fn require_proofs(client: &Client) -> anyhow::Result<()> {
-    let request = v2::GetRepositoryCheckRequest::default();
+    let request = wire::GetRepositoryCheckRequest::default();
     match client.api().call(rpc::GET_REPOSITORY_CHECK, &request).await {
         Err(error) if error.code == Code::NotFound => Ok(()),
         Err(error) if error.code == Code::Unimplemented => {
@@ -145,9 +144,9 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
     if args.append_only.is_some() || args.cacert_secret.is_some() || args.check_schedule.is_some() {
         require_proofs(client).await?;
     }
-    let message = message!(v2::ConfigureBackupsRequest {
+    let message = wire::ConfigureBackupsRequest {
         disable: args.disable,
-        settings: Some(message!(v2::BackupSettings {
+        settings: Some(wire::BackupSettings {
             repository: args.repository,
             password_secret: args.password_secret,
             env_secret: args.env_secret,
@@ -158,8 +157,10 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             append_only: args.append_only,
             cacert_secret: args.cacert_secret,
             check_schedule: args.check_schedule,
-        })),
-    });
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
     let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
     let Some(settings) = response.settings else {
         output::line(
@@ -254,7 +255,10 @@ fn subject_of(service: &str) -> &str {
 async fn cancel(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
     let mut has_cancelled = false;
     for service in selected(client, args).await? {
-        let message = message!(v2::CancelBackupRequest { service });
+        let message = wire::CancelBackupRequest {
+            service,
+            ..Default::default()
+        };
         match client.api().call(rpc::CANCEL_BACKUP, &message).await {
             Err(error) if error.code == Code::FailedPrecondition => continue,
             response => response?,
@@ -270,10 +274,11 @@ async fn cancel(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::StartRepositoryCheckRequest {
+    let message = wire::StartRepositoryCheckRequest {
         all: args.all,
-        cancel: args.cancel
-    });
+        cancel: args.cancel,
+        ..Default::default()
+    };
     let mut check = client
         .api()
         .call(rpc::START_REPOSITORY_CHECK, &message)
@@ -287,9 +292,10 @@ async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
     while check.running {
         progress.show("Checking", check.progress);
         tokio::time::sleep(POLL_INTERVAL).await;
-        let message = message!(v2::GetRepositoryCheckRequest {
-            with_progress: progress.is_due()
-        });
+        let message = wire::GetRepositoryCheckRequest {
+            with_progress: progress.is_due(),
+            ..Default::default()
+        };
         check = client
             .api()
             .call(rpc::GET_REPOSITORY_CHECK, &message)
@@ -318,7 +324,10 @@ async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
     // All are started first, so that their nodes work at the same time.
     let mut started = Vec::new();
     for service in services {
-        let message = message!(v2::StartBackupRequest { service });
+        let message = wire::StartBackupRequest {
+            service,
+            ..Default::default()
+        };
         started.push(client.api().call(rpc::START_BACKUP, &message).await);
     }
 
@@ -341,10 +350,11 @@ async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
 async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<()> {
     let subject = subject_of(service);
     let mut progress = Progress::new();
-    let mut message = message!(v2::GetBackupRunRequest {
+    let mut message = wire::GetBackupRunRequest {
         service: service.to_owned(),
-        run
-    });
+        run,
+        ..Default::default()
+    };
     let result = loop {
         message.with_progress = progress.is_due();
         let result = client.api().call(rpc::GET_BACKUP_RUN, &message).await?;
@@ -378,9 +388,10 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
 }
 
 async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::ListBackupsRequest {
-        service: args.service.unwrap_or_default()
-    });
+    let message = wire::ListBackupsRequest {
+        service: args.service.unwrap_or_default(),
+        ..Default::default()
+    };
     let listed = client.api().call(rpc::LIST_BACKUPS, &message).await?;
     warn(&listed.warnings);
     for id in &listed.unreadable {
@@ -389,7 +400,7 @@ async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
             short(id)
         ));
     }
-    let time_of = |proof: &v2::BackupProof| rows::time(WallTime::from_unix_millis(proof.time_ms));
+    let time_of = |proof: &wire::BackupProof| rows::time(WallTime::from_unix_millis(proof.time_ms));
     for (service, proof) in &listed.proofs {
         if !listed.backups.iter().any(|entry| entry.id == proof.backup) {
             output::notice(&format!(
@@ -421,10 +432,11 @@ async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::RemoveBackupsRequest {
+    let message = wire::RemoveBackupsRequest {
         ids: args.ids,
-        force: args.force
-    });
+        force: args.force,
+        ..Default::default()
+    };
     for attempt in 1.. {
         match client.api().call(rpc::REMOVE_BACKUPS, &message).await {
             Ok(_) => break,

@@ -15,7 +15,7 @@ pub use skep_deploy::client::{
 };
 use skep_deploy::rollout::RolloutResult;
 use skep_proto::channel::NoManager;
-use skep_proto::wire::successor::Warnings;
+use skep_proto::wire::Warnings;
 
 pub use crate::compat::in_commands_client::*;
 use crate::endpoint::ssh::Ssh;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::spec::STACK_LABEL;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::grammar;
@@ -152,7 +152,7 @@ async fn list(options: &TargetOptions, names: Names) -> anyhow::Result<BTreeSet<
     let client = Client::connect(options).await?;
     Ok(match names {
         Names::Services | Names::Stacks => {
-            let request = v1::ListServicesRequest {
+            let request = wire::ListServicesRequest {
                 without_counts: true,
                 without_templates: true,
                 ..Default::default()

@@ -11,8 +11,8 @@ use serde::Serialize;
 use skep_client::rpc;
 use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::time::WallTime;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::container_act_request::What;
+use skep_proto::wire;
+use skep_proto::wire::container_act_request::What;
 
 use super::client::Client;
 use super::rows::{self, ago, stamp};
@@ -42,10 +42,10 @@ pub(crate) async fn execute(
             act(client, args.containers, What::Signal(args.signal)).await
         }
         ContainerSubcommand::Pause(args) => {
-            act(client, args.containers, What::Pause(v1::ExecNothing {})).await
+            act(client, args.containers, What::Pause(wire::ExecNothing {})).await
         }
         ContainerSubcommand::Unpause(args) => {
-            act(client, args.containers, What::Unpause(v1::ExecNothing {})).await
+            act(client, args.containers, What::Unpause(wire::ExecNothing {})).await
         }
     }
 }
@@ -79,7 +79,7 @@ struct Row {
 }
 
 impl Row {
-    fn read(entry: v1::ContainerEntry) -> anyhow::Result<Self> {
+    fn read(entry: wire::ContainerEntry) -> anyhow::Result<Self> {
         let ports = docker::published_ports(&entry)?;
         let mounts = entry.mounts.iter().filter(|it| !it.source.is_empty());
         Ok(Self {
@@ -111,7 +111,7 @@ impl Row {
 }
 
 /// Returns the status in Docker's format: `Up 5 minutes (healthy)`.
-fn status(entry: &v1::ContainerEntry) -> String {
+fn status(entry: &wire::ContainerEntry) -> String {
     let up = |what: &str| {
         let since = ago(&time(entry.started_ms));
         let since = since.strip_suffix(" ago").unwrap_or(&since);
@@ -122,24 +122,24 @@ fn status(entry: &v1::ContainerEntry) -> String {
             .join(" ")
     };
     match entry.state() {
-        v1::ContainerState::Exited => {
+        wire::ContainerState::Exited => {
             let code = entry.exit_code.unwrap_or(255);
             format!("Exited ({code}) {}", ago(&time(entry.ended_ms)))
         }
-        v1::ContainerState::Restarting => {
+        wire::ContainerState::Restarting => {
             format!(
                 "Restarting ({}) {}",
                 entry.exit_code(),
                 ago(&time(entry.ended_ms))
             )
         }
-        v1::ContainerState::Paused => up("(Paused)"),
-        v1::ContainerState::Running => match entry.health.as_ref().map(docker::condition) {
+        wire::ContainerState::Paused => up("(Paused)"),
+        wire::ContainerState::Running => match entry.health.as_ref().map(docker::condition) {
             None => up(""),
             Some("starting") => up("(health: starting)"),
             Some(condition) => up(&format!("({condition})")),
         },
-        v1::ContainerState::Created | v1::ContainerState::Unspecified => "Created".into(),
+        wire::ContainerState::Created | wire::ContainerState::Unspecified => "Created".into(),
     }
 }
 
@@ -181,7 +181,7 @@ const FIELDS: &[Column<Row>] = &[
 const SIZE: Column<Row> = ("SIZE", |row, _| row.size.map(decimal).unwrap_or_default());
 
 async fn ls(client: &Client, args: ContainerLsArgs, sizes: bool) -> anyhow::Result<ExitCode> {
-    let request = v1::ListContainersRequest {};
+    let request = wire::ListContainersRequest {};
     let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
@@ -228,7 +228,7 @@ struct ContainerDetails {
 }
 
 impl ContainerDetails {
-    fn read(response: v1::InspectContainerAnswer) -> anyhow::Result<Self> {
+    fn read(response: wire::InspectContainerAnswer) -> anyhow::Result<Self> {
         let entry = response
             .container
             .context("the response has no container")?;
@@ -249,7 +249,7 @@ impl ContainerDetails {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut found, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
-        let request = v1::InspectContainerRequest { reference };
+        let request = wire::InspectContainerRequest { reference };
         let response = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
         details.push(docker::running(&response)?);
         found.push(ContainerDetails::read(response)?);
@@ -259,7 +259,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 }
 
 async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Result<ExitCode> {
-    let request = v1::ContainerActRequest {
+    let request = wire::ContainerActRequest {
         references,
         what: Some(what),
     };
@@ -280,7 +280,7 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
 async fn top(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     let response = client
         .api()
-        .call(rpc::TOP, &v1::ContainerTopRequest { reference })
+        .call(rpc::TOP, &wire::ContainerTopRequest { reference })
         .await?;
     let mut lines = vec!["UID\tPID\tPPID\tC\tSTIME\tTTY\tTIME\tCMD".to_owned()];
     for it in response.processes {

@@ -6,8 +6,7 @@ use anyhow::{bail, ensure};
 use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::Client;
 use crate::output;
@@ -19,9 +18,12 @@ const NOTICE_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Returns the setting. It is off in a cluster whose managers do not have it.
-pub(super) async fn get(client: &Client) -> anyhow::Result<v2::GetEncryptionResponse> {
+pub(super) async fn get(client: &Client) -> anyhow::Result<wire::GetEncryptionResponse> {
     if feature_level(client).await? < ClusterFeature::Encryption.level() {
-        return Ok(message!(v2::GetEncryptionResponse { complete: true }));
+        return Ok(wire::GetEncryptionResponse {
+            complete: true,
+            ..Default::default()
+        });
     }
     Ok(client.api().query(rpc::GET_ENCRYPTION).await?)
 }
@@ -32,7 +34,10 @@ pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
         ClusterFeature::Encryption
             .require(feature_level(client).await?)
             .map_err(anyhow::Error::msg)?;
-        let message = message!(v2::SetEncryptionRequest { enabled });
+        let message = wire::SetEncryptionRequest {
+            enabled,
+            ..Default::default()
+        };
         client.api().call(rpc::SET_ENCRYPTION, &message).await?;
     }
     wait(client, enabled).await

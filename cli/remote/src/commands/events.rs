@@ -11,9 +11,9 @@ use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use skep_client::rpc;
 use skep_proto::event::Event;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::events_answer::Answer;
-use skep_proto::wire::v1::moment::{Moment as WireMoment, Revision};
+use skep_proto::wire;
+use skep_proto::wire::events_answer::Answer;
+use skep_proto::wire::moment::{Moment as WireMoment, Revision};
 
 use super::client::{Client, next_response};
 use crate::output::{self, Format};
@@ -27,7 +27,7 @@ const JSON_TEMPLATE: &str = "{{json .}}";
 /// # Errors
 /// Returns an error to show to the user.
 pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> {
-    let mut request = v1::EventsRequest {
+    let mut request = wire::EventsRequest {
         since: args.since.map(moment),
         until: args.until.map(moment),
         filters: filters(&args.filter)?,
@@ -38,7 +38,7 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
             match next_response(&mut stream).await {
                 Ok(Some(response)) => {
                     if let Some(looked) = show(response, args.format.as_ref())? {
-                        request.since = Some(v1::Moment {
+                        request.since = Some(wire::Moment {
                             moment: Some(WireMoment::Revision(looked)),
                         });
                     }
@@ -52,22 +52,22 @@ pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> 
     }
 }
 
-fn moment(moment: EventBound) -> v1::Moment {
+fn moment(moment: EventBound) -> wire::Moment {
     let moment = match moment {
         EventBound::Wall(at) => WireMoment::WallMs(at.unix_millis()),
         EventBound::Revision(revision, position) => {
             WireMoment::Revision(Revision { revision, position })
         }
     };
-    v1::Moment {
+    wire::Moment {
         moment: Some(moment),
     }
 }
 
-fn filters(texts: &[String]) -> anyhow::Result<Vec<v1::EventFilter>> {
+fn filters(texts: &[String]) -> anyhow::Result<Vec<wire::EventFilter>> {
     let read = output::filter::read(texts)?;
     let pairs = read.into_iter().flat_map(|(key, values)| {
-        values.into_iter().map(move |value| v1::EventFilter {
+        values.into_iter().map(move |value| wire::EventFilter {
             key: key.clone(),
             value,
         })
@@ -76,7 +76,7 @@ fn filters(texts: &[String]) -> anyhow::Result<Vec<v1::EventFilter>> {
 }
 
 /// Prints a response, and returns the position that it reached.
-fn show(response: v1::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Option<Revision>> {
+fn show(response: wire::EventsAnswer, format: Option<&Format>) -> anyhow::Result<Option<Revision>> {
     match response.answer.context("the response has no events")? {
         Answer::Gone(revision) => {
             output::notice(&format!(

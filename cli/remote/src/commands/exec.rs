@@ -13,9 +13,9 @@ use std::sync::Arc;
 use anyhow::Context;
 use skep_client::{Responses, rpc};
 use skep_docker::detach::Matcher;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::exec_input::What as In;
-use skep_proto::wire::v1::exec_output::What as Out;
+use skep_proto::wire;
+use skep_proto::wire::exec_input::What as In;
+use skep_proto::wire::exec_output::What as Out;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -59,10 +59,10 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     };
     let mut outputs = begun?;
     match outputs.message().await {
-        Ok(Some(v1::ExecOutput {
+        Ok(Some(wire::ExecOutput {
             what: Some(Out::Started(_)),
         })) => {}
-        Ok(Some(v1::ExecOutput {
+        Ok(Some(wire::ExecOutput {
             what: Some(Out::Failure(failure)),
         })) => return Ok(failed(failure)),
         Ok(_) => anyhow::bail!("the daemon's response is not understood"),
@@ -84,8 +84,8 @@ fn variables(files: &[PathBuf], given: Vec<String>) -> anyhow::Result<Vec<String
     Ok(all.filter_map(with_value).collect())
 }
 
-fn start(args: ExecArgs) -> anyhow::Result<v1::ExecStart> {
-    Ok(v1::ExecStart {
+fn start(args: ExecArgs) -> anyhow::Result<wire::ExecStart> {
+    Ok(wire::ExecStart {
         reference: args.object,
         args: args.command,
         env: variables(&args.env_file, args.env)?,
@@ -100,30 +100,33 @@ fn start(args: ExecArgs) -> anyhow::Result<v1::ExecStart> {
 
 /// Returns the sender of a session's requests, and their stream, which begins with `start`.
 pub(super) fn requests(
-    start: v1::ExecStart,
-) -> (mpsc::Sender<v1::ExecInput>, ReceiverStream<v1::ExecInput>) {
+    start: wire::ExecStart,
+) -> (
+    mpsc::Sender<wire::ExecInput>,
+    ReceiverStream<wire::ExecInput>,
+) {
     let (sender, receiver) = mpsc::channel(SEND_QUEUE);
     // The queue is empty, so this cannot fail.
     let _ = sender.try_send(message(In::Start(start)));
     (sender, ReceiverStream::new(receiver))
 }
 
-pub(super) fn terminal_size() -> v1::TerminalSize {
+pub(super) fn terminal_size() -> wire::TerminalSize {
     let (rows, columns) = output::terminal_size();
-    v1::TerminalSize {
+    wire::TerminalSize {
         rows: rows.into(),
         columns: columns.into(),
     }
 }
 
 /// Reports a command that could not be run, and returns its exit code.
-pub(super) fn failed(failure: v1::ExecFailure) -> ExitCode {
+pub(super) fn failed(failure: wire::ExecFailure) -> ExitCode {
     output::notice(&format!("Error: {}", failure.reason));
     code(failure.code)
 }
 
-fn message(what: In) -> v1::ExecInput {
-    v1::ExecInput { what: Some(what) }
+fn message(what: In) -> wire::ExecInput {
+    wire::ExecInput { what: Some(what) }
 }
 
 fn code(number: i32) -> ExitCode {
@@ -132,7 +135,7 @@ fn code(number: i32) -> ExitCode {
 
 /// The client side of an exec session.
 pub(super) struct Session {
-    sender: mpsc::Sender<v1::ExecInput>,
+    sender: mpsc::Sender<wire::ExecInput>,
     keys: Matcher,
     signals: Signals,
     /// For a container that ends with its client: how many more messages may be sent.
@@ -142,7 +145,7 @@ pub(super) struct Session {
 impl Session {
     /// Installs the signal handlers. The detach keys count only on a terminal.
     pub(super) fn new(
-        sender: mpsc::Sender<v1::ExecInput>,
+        sender: mpsc::Sender<wire::ExecInput>,
         detach_keys: Vec<u8>,
         tty: bool,
         proxy: Proxy,
@@ -157,13 +160,13 @@ impl Session {
 
     pub(super) async fn run(
         mut self,
-        mut outputs: Responses<v1::ExecOutput>,
+        mut outputs: Responses<wire::ExecOutput>,
         interactive: bool,
         mut printer: Printer,
     ) -> anyhow::Result<ExitCode> {
         let mut typed = interactive.then(terminal::input);
         if !interactive {
-            self.send(In::End(v1::ExecNothing {})).await;
+            self.send(In::End(wire::ExecNothing {})).await;
         }
         loop {
             tokio::select! {
@@ -184,7 +187,7 @@ impl Session {
                     }
                     None => {
                         typed = None;
-                        self.send(In::End(v1::ExecNothing {})).await;
+                        self.send(In::End(wire::ExecNothing {})).await;
                     }
                 },
                 reaction = self.signals.next() => match reaction {
@@ -199,7 +202,7 @@ impl Session {
     /// Handles a message from the node, and returns an exit code if the session is over.
     async fn receive(
         &self,
-        output: Result<Option<v1::ExecOutput>, skep_client::RpcError>,
+        output: Result<Option<wire::ExecOutput>, skep_client::RpcError>,
         printer: &mut Printer,
     ) -> anyhow::Result<Option<i32>> {
         if let (Some(window), Ok(Some(output))) = (&self.window, &output) {
@@ -235,9 +238,9 @@ impl Session {
     }
 
     /// Detaches and leaves the process running. Its node acknowledges by sending `Started` again.
-    async fn detach(&self, mut outputs: Responses<v1::ExecOutput>) -> anyhow::Result<ExitCode> {
-        self.send(In::Detach(v1::ExecNothing {})).await;
-        let known = |output: &v1::ExecOutput| matches!(output.what, Some(Out::Started(_)));
+    async fn detach(&self, mut outputs: Responses<wire::ExecOutput>) -> anyhow::Result<ExitCode> {
+        self.send(In::Detach(wire::ExecNothing {})).await;
+        let known = |output: &wire::ExecOutput| matches!(output.what, Some(Out::Started(_)));
         while let Ok(Some(output)) = outputs.message().await {
             if known(&output) {
                 break;
@@ -254,7 +257,7 @@ impl Session {
 /// Waiting for capacity after reading would stall the output, and a process that cannot write stops reading.
 async fn next(
     typed: &mut Option<mpsc::Receiver<Vec<u8>>>,
-    to: &mpsc::Sender<v1::ExecInput>,
+    to: &mpsc::Sender<wire::ExecInput>,
 ) -> Option<Vec<u8>> {
     let Some(typed) = typed else {
         return std::future::pending().await;

@@ -14,7 +14,7 @@ use serde::Serialize;
 use skep_client::rpc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::level::Feature;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
@@ -117,7 +117,7 @@ struct RevisionRow {
 }
 
 impl FileDetails {
-    fn of(file: &File, entry: &v1::FileEntry) -> Self {
+    fn of(file: &File, entry: &wire::FileEntry) -> Self {
         let kept = |number: u64| entry.kept.iter().find(|kept| kept.revision == number);
         let revisions = file.revisions.iter().map(|it| RevisionRow {
             number: it.number,
@@ -187,7 +187,7 @@ fn content(kind: FileKind, name: &str, path: &Path) -> anyhow::Result<Vec<u8>> {
 }
 
 fn wire(kind: FileKind) -> i32 {
-    v1::FileKind::from(kind).into()
+    wire::FileKind::from(kind).into()
 }
 
 async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Result<ExitCode> {
@@ -201,7 +201,7 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
     if spec.template {
         require_cluster_feature(client, Feature::Templates).await?;
     }
-    let message = v1::CreateFileRequest {
+    let message = wire::CreateFileRequest {
         kind: wire(kind),
         spec: Some((&spec).into()),
         content,
@@ -218,12 +218,12 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
 /// # Errors
 /// Fails if the cluster cannot be queried.
 async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<String>)>> {
-    let request = v1::ListFilesRequest {
+    let request = wire::ListFilesRequest {
         kind: wire(kind),
         stale: false,
     };
     let response = client.api().call(rpc::LIST_FILES, &request).await?;
-    let file = |entry: v1::FileEntry| {
+    let file = |entry: wire::FileEntry| {
         let file = File::try_from(entry.file.context("the response has no secret or config")?)?;
         anyhow::Ok((file, entry.services))
     };
@@ -255,8 +255,8 @@ pub async fn find(
     client: &Client,
     kind: FileKind,
     reference: &str,
-) -> anyhow::Result<v1::FileEntry> {
-    let message = v1::GetFileRequest {
+) -> anyhow::Result<wire::FileEntry> {
+    let message = wire::GetFileRequest {
         kind: wire(kind),
         reference: reference.to_owned(),
     };
@@ -281,7 +281,7 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
 
 async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.objects, |reference| async move {
-        let message = v1::RemoveFileRequest {
+        let message = wire::RemoveFileRequest {
             kind: wire(kind),
             reference: reference.clone(),
             ..Default::default()
@@ -305,7 +305,7 @@ async fn rotate(
         },
     };
     let content = content(kind, &args.name, &args.file)?;
-    let message = v1::RotateFileRequest {
+    let message = wire::RotateFileRequest {
         kind: wire(kind),
         reference: args.name.clone(),
         content,
@@ -329,7 +329,7 @@ async fn rotate(
     updates::follow(client, &response, wait).await
 }
 
-fn rotation_summary(response: &v1::RotateFileAnswer, rotation: Rotation) -> String {
+fn rotation_summary(response: &wire::RotateFileAnswer, rotation: Rotation) -> String {
     let reached = response
         .services
         .iter()

@@ -8,10 +8,9 @@ use std::time::Duration;
 
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::objects::for_each;
@@ -96,16 +95,21 @@ pub(super) async fn run(client: &Client, command: JobCommand) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(client: &Client, job: &str) -> anyhow::Result<Vec<v2::Job>> {
-    let message = message!(v2::ListJobsRequest {
-        job: job.to_owned()
-    });
+async fn list(client: &Client, job: &str) -> anyhow::Result<Vec<wire::Job>> {
+    let message = wire::ListJobsRequest {
+        job: job.to_owned(),
+        ..Default::default()
+    };
     Ok(client.api().call(rpc::LIST_JOBS, &message).await?.jobs)
 }
 
 async fn suspend(client: &Client, jobs: &[String], suspended: bool) -> anyhow::Result<ExitCode> {
     for_each(jobs, |job| async move {
-        let message = message!(v2::SuspendJobRequest { job, suspended });
+        let message = wire::SuspendJobRequest {
+            job,
+            suspended,
+            ..Default::default()
+        };
         client.api().call(rpc::SUSPEND_JOB, &message).await?;
         Ok(output::line(&message.job)?)
     })
@@ -119,7 +123,7 @@ fn time(millis: Option<u64>) -> String {
         .unwrap_or_default()
 }
 
-fn job_row(job: v2::Job) -> JobRow {
+fn job_row(job: wire::Job) -> JobRow {
     JobRow {
         id: job.id,
         name: job.name,
@@ -135,8 +139,8 @@ fn job_row(job: v2::Job) -> JobRow {
     }
 }
 
-fn run_row(run: v2::JobRun) -> RunRow {
-    let started = Some(run.started_ms).filter(|_| run.status() != v2::RunStatus::Skipped);
+fn run_row(run: wire::JobRun) -> RunRow {
+    let started = Some(run.started_ms).filter(|_| run.status() != wire::RunStatus::Skipped);
     let seconds = started
         .zip(run.ended_ms)
         .map(|(start, end)| end.saturating_sub(start).div_ceil(1000));

@@ -7,7 +7,7 @@ use anyhow::{Context, bail};
 use skep_client::{Code, RpcError, rpc};
 use skep_proto::image::RegistryAuth;
 use skep_proto::limits::INPUT_LINE;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::commands::image::args::{LoginArgs, LogoutArgs};
@@ -51,9 +51,9 @@ async fn authenticate(
     registry: &str,
     mut auth: RegistryAuth,
 ) -> Result<RegistryAuth, RpcError> {
-    let message = v1::LoginRequest {
+    let message = wire::LoginRequest {
         registry: registry.to_owned(),
-        auth: Some(v1::RegistryAuth::from(&auth)),
+        auth: Some(wire::RegistryAuth::from(&auth)),
     };
     let response = client.api().call(rpc::LOGIN, &message).await?;
     if !response.identity_token.is_empty() {

@@ -9,8 +9,8 @@ use std::process::ExitCode;
 use jiff::Timestamp;
 use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::wire::v1::logs_answer::What;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::logs_answer::What;
 
 use super::client::{Client, next_response};
 #[doc(hidden)]
@@ -35,7 +35,7 @@ pub enum LogTarget {
 /// # Errors
 /// Returns an error to show to the user.
 pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Result<ExitCode> {
-    let request = v1::LogsRequest {
+    let request = wire::LogsRequest {
         references: args.objects.clone(),
         range: Some(range(&args)),
         tasks: of == LogTarget::Tasks,
@@ -82,7 +82,7 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
 }
 
 /// Lines that no node has any more do not change the exit code.
-async fn warn_of_gaps(client: &Client, request: &v1::LogsRequest) {
+async fn warn_of_gaps(client: &Client, request: &wire::LogsRequest) {
     let warnings = match client.api().once().call(rpc::LIST_LOG_GAPS, request).await {
         Ok(gaps) => gaps.warnings,
         // An older manager, or a deploy token, has no logs of removed tasks.
@@ -102,7 +102,7 @@ async fn warn_of_gaps(client: &Client, request: &v1::LogsRequest) {
 /// Returns an error to show to the user.
 pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<ExitCode> {
     for reference in &args.objects {
-        let request = v1::ContainerLogsRequest {
+        let request = wire::ContainerLogsRequest {
             reference: reference.clone(),
             range: Some(range(&args)),
         };
@@ -113,7 +113,7 @@ pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<Ex
             let (mut out, mut errors) = (Vec::new(), Vec::new());
             for record in &response.records {
                 match record.stream() {
-                    v1::OutputStream::Stderr => failures.show(&mut errors, record, &front, &args),
+                    wire::OutputStream::Stderr => failures.show(&mut errors, record, &front, &args),
                     _ => outputs.show(&mut out, record, &front, &args),
                 }
             }
@@ -125,8 +125,8 @@ pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-fn range(args: &LogsArgs) -> v1::LogRange {
-    v1::LogRange {
+fn range(args: &LogsArgs) -> wire::LogRange {
+    wire::LogRange {
         follow: args.follow,
         tail: args.tail.0,
         since_ns: args.since,
@@ -155,7 +155,7 @@ struct LinePrefix {
 }
 
 impl LinePrefix {
-    fn new(source: &v1::LogSource, args: &LogsArgs) -> anyhow::Result<Self> {
+    fn new(source: &wire::LogSource, args: &LogsArgs) -> anyhow::Result<Self> {
         let cut = |id: String| -> String {
             let max = if args.no_trunc { id.len() } else { SHORT_ID };
             id.chars().take(max).collect()
@@ -193,7 +193,7 @@ impl Lines {
     fn show(
         &mut self,
         out: &mut Vec<u8>,
-        record: &v1::LogRecord,
+        record: &wire::LogRecord,
         front: &LinePrefix,
         args: &LogsArgs,
     ) {
@@ -259,18 +259,18 @@ mod tests {
         }
     }
 
-    fn record(source: u32, line: &str) -> v1::LogRecord {
-        v1::LogRecord {
+    fn record(source: u32, line: &str) -> wire::LogRecord {
+        wire::LogRecord {
             source,
             at_ns: 1,
-            stream: v1::OutputStream::Stdout.into(),
+            stream: wire::OutputStream::Stdout.into(),
             line: line.as_bytes().to_vec(),
             ..Default::default()
         }
     }
 
-    fn source() -> v1::LogSource {
-        v1::LogSource {
+    fn source() -> wire::LogSource {
+        wire::LogSource {
             number: 0,
             task: vec![0; 16],
             node: vec![0; 16],

@@ -7,10 +7,9 @@ use anyhow::{Context, bail, ensure};
 use skep_client::{Code, rpc};
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::message;
 use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::WireId;
-use skep_proto::wire::v2::{self, CostEffect, StopCost, StopKind, TurnPhase, TurnStep};
+use skep_proto::wire::{self, CostEffect, StopCost, StopKind, TurnPhase, TurnStep};
 use tokio::signal::ctrl_c;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
@@ -52,11 +51,12 @@ async fn plan(
     kind: StopKind,
     move_volumes: bool,
 ) -> anyhow::Result<Option<Vec<StopCost>>> {
-    let request = message!(v2::PlanStopRequest {
+    let request = wire::PlanStopRequest {
         node: node.to_owned(),
         kind: kind.into(),
-        move_volumes
-    });
+        move_volumes,
+        ..Default::default()
+    };
     match client.api().call(rpc::PLAN_STOP, &request).await {
         Err(error) if error.code == Code::Unimplemented => Ok(None),
         response => Ok(Some(response?.costs)),
@@ -150,8 +150,8 @@ impl Stop {
         self,
         turn: &Turn<'_>,
         node: &Node,
-    ) -> anyhow::Result<Option<v2::RequestTurnResponse>> {
-        let request = message!(v2::RequestTurnRequest {
+    ) -> anyhow::Result<Option<wire::RequestTurnResponse>> {
+        let request = wire::RequestTurnRequest {
             request: turn.id.clone(),
             node: node.id.to_string(),
             kind: self.kind.into(),
@@ -159,7 +159,8 @@ impl Stop {
             timeout_ms: u64::try_from(self.timeout.as_millis())
                 .unwrap_or(u64::MAX)
                 .max(1),
-        });
+            ..Default::default()
+        };
         let started = Instant::now();
         loop {
             let busy = match turn.client.api().call(rpc::REQUEST_TURN, &request).await {
@@ -284,16 +285,17 @@ pub(super) struct Turn<'a> {
 }
 
 impl Turn<'_> {
-    fn request(&self, step: TurnStep) -> v2::AdvanceTurnRequest {
-        message!(v2::AdvanceTurnRequest {
+    fn request(&self, step: TurnStep) -> wire::AdvanceTurnRequest {
+        wire::AdvanceTurnRequest {
             node: self.node.to_string(),
             turn: self.id.clone(),
-            step: step.into()
-        })
+            step: step.into(),
+            ..Default::default()
+        }
     }
 
     /// Outlasts an election, and the reboot of the manager that the client is connected to.
-    async fn step(&self, step: TurnStep) -> anyhow::Result<v2::AdvanceTurnResponse> {
+    async fn step(&self, step: TurnStep) -> anyhow::Result<wire::AdvanceTurnResponse> {
         let pause = if self.client.ssh().is_some() {
             SSH_INTERVAL
         } else {

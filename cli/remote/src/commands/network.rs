@@ -15,7 +15,7 @@ use skep_proto::ids::NetworkId;
 use skep_proto::level::Feature;
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::client::{Client, is_not_found, require_cluster_feature};
 use super::objects::{for_each, labels, prune_options, run_prune};
@@ -95,8 +95,8 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     if spec.encrypted {
         require_cluster_feature(client, Feature::EncryptedNetworks).await?;
     }
-    let message = v1::CreateNetworkRequest {
-        spec: Some(v1::NetworkSpec::from(&spec)),
+    let message = wire::CreateNetworkRequest {
+        spec: Some(wire::NetworkSpec::from(&spec)),
         ..Default::default()
     };
     let response = client.api().call(rpc::CREATE_NETWORK, &message).await?;
@@ -125,7 +125,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
     ("IPV6", |_, _| "false".into()),
 ];
 
-async fn entries(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
+async fn entries(client: &Client) -> anyhow::Result<Vec<wire::NetworkEntry>> {
     let mut entries = bridges::all(client).await?;
     let response = client.api().query(rpc::LIST_NETWORKS).await;
     match response.map_err(anyhow::Error::from) {
@@ -138,7 +138,7 @@ async fn entries(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
     Ok(entries)
 }
 
-fn rows(entries: Vec<v1::NetworkEntry>) -> anyhow::Result<Vec<NetworkRow>> {
+fn rows(entries: Vec<wire::NetworkEntry>) -> anyhow::Result<Vec<NetworkRow>> {
     let mut rows = entries
         .into_iter()
         .map(NetworkRow::read)
@@ -179,14 +179,14 @@ async fn inspect(client: &Client, args: NetworkInspectArgs) -> anyhow::Result<Ex
     Ok(ExitCode::SUCCESS)
 }
 
-async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEntry> {
+async fn get(client: &Client, reference: String) -> anyhow::Result<wire::NetworkEntry> {
     if let Some(bridge) = bridges::find(client, &reference).await? {
         return Ok(bridge);
     }
     match get_overlay(client, reference.clone()).await {
         // Every node knows its default bridge and the attachable overlays.
         Err(error) if is_refused(&error) => {
-            let request = v1::GetNetworkRequest {
+            let request = wire::GetNetworkRequest {
                 reference,
                 ..Default::default()
             };
@@ -197,8 +197,8 @@ async fn get(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEn
     }
 }
 
-async fn get_overlay(client: &Client, reference: String) -> anyhow::Result<v1::NetworkEntry> {
-    let message = v1::GetNetworkRequest {
+async fn get_overlay(client: &Client, reference: String) -> anyhow::Result<wire::NetworkEntry> {
+    let message = wire::GetNetworkRequest {
         reference,
         ..Default::default()
     };
@@ -247,7 +247,7 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
     if bridges::find(client, reference).await?.is_some() {
         return bridges::remove(client, reference).await;
     }
-    let message = v1::RemoveNetworkRequest {
+    let message = wire::RemoveNetworkRequest {
         reference: reference.to_owned(),
         ..Default::default()
     };

@@ -13,7 +13,7 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeSpec, Role};
 use skep_proto::spec::MountSource;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::client::Client;
 use super::node_lookup::{get, reference};
@@ -153,7 +153,7 @@ async fn ps(client: &Client, args: NodePsArgs, naming: task::Naming) -> anyhow::
     }
     task::list_with(
         client,
-        v1::ListTasksRequest {
+        wire::ListTasksRequest {
             nodes,
             ..Default::default()
         },
@@ -221,10 +221,10 @@ pub(super) async fn change(
         if spec == node.spec {
             return Ok(node);
         }
-        let message = v1::UpdateNodeRequest {
+        let message = wire::UpdateNodeRequest {
             reference: node.id.to_string(),
             version: Some(node.version),
-            spec: Some(v1::NodeSpec::from(&spec)),
+            spec: Some(wire::NodeSpec::from(&spec)),
             ..Default::default()
         };
         let changed = client.api().call(rpc::UPDATE_NODE, &message).await;
@@ -270,7 +270,7 @@ async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
 }
 
 pub(super) async fn remove(client: &Client, reference: &str, force: bool) -> anyhow::Result<()> {
-    let message = v1::RemoveNodeRequest {
+    let message = wire::RemoveNodeRequest {
         reference: reference.to_owned(),
         force,
         ..Default::default()

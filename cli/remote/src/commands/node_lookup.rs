@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use skep_client::rpc;
 use skep_proto::ids::NodeId;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 
@@ -21,8 +21,8 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }
 
-pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<v1::NodeEntry> {
-    let message = v1::GetRequest {
+pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<wire::NodeEntry> {
+    let message = wire::GetRequest {
         reference: reference(client, text).await?,
         read: None,
     };

@@ -9,10 +9,9 @@ use std::time::Duration;
 use anyhow::Context;
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::objects::for_each;
@@ -69,27 +68,28 @@ async fn add(client: &Client, args: AddArgs) -> anyhow::Result<ExitCode> {
         read.context("cannot read the URL from standard input")?;
     }
     let format = match args.format {
-        _ if args.ping.is_some() => v2::WebhookFormat::Ping,
-        FormatArg::Json => v2::WebhookFormat::Json,
-        FormatArg::Slack => v2::WebhookFormat::Slack,
-        FormatArg::Ntfy => v2::WebhookFormat::Ntfy,
-        FormatArg::Discord => v2::WebhookFormat::Discord,
+        _ if args.ping.is_some() => wire::WebhookFormat::Ping,
+        FormatArg::Json => wire::WebhookFormat::Json,
+        FormatArg::Slack => wire::WebhookFormat::Slack,
+        FormatArg::Ntfy => wire::WebhookFormat::Ntfy,
+        FormatArg::Discord => wire::WebhookFormat::Discord,
     };
     let period = args.ping.unwrap_or(args.after);
 
-    let message = message!(v2::AddWebhookRequest {
+    let message = wire::AddWebhookRequest {
         name: args.name,
         url: url.trim().to_owned(),
         format: format.into(),
         period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX),
-    });
+        ..Default::default()
+    };
     client.api().call(rpc::ADD_WEBHOOK, &message).await?;
     output::line(&message.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
-    let message = v2::ListWebhooksRequest::default();
+    let message = wire::ListWebhooksRequest::default();
     let listed = client.api().call(rpc::LIST_WEBHOOKS, &message).await?;
     let rows = listed.webhooks.into_iter().map(|webhook| {
         let format = webhook
@@ -117,7 +117,10 @@ async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn test(client: &Client, name: String) -> anyhow::Result<()> {
-    let message = message!(v2::TestWebhookRequest { name });
+    let message = wire::TestWebhookRequest {
+        name,
+        ..Default::default()
+    };
     let sent = client.api().call(rpc::TEST_WEBHOOK, &message).await;
     sent.with_context(|| format!("cannot test webhook {}", message.name))?;
     Ok(output::line(&format!(
@@ -127,7 +130,10 @@ async fn test(client: &Client, name: String) -> anyhow::Result<()> {
 }
 
 async fn remove(client: &Client, name: String) -> anyhow::Result<()> {
-    let message = message!(v2::RemoveWebhookRequest { name });
+    let message = wire::RemoveWebhookRequest {
+        name,
+        ..Default::default()
+    };
     client.api().call(rpc::REMOVE_WEBHOOK, &message).await?;
     Ok(output::line(&message.name)?)
 }

@@ -8,7 +8,7 @@ use skep_deploy::query;
 use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::rows::{ago, time};
@@ -36,8 +36,8 @@ pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<Exi
         }
         RolloutCommand::Pause(args) => pause(client, args).await,
         RolloutCommand::Resume(args) => resume(client, args).await,
-        RolloutCommand::Promote(args) => decide(client, args, v1::RolloutAction::Promote).await,
-        RolloutCommand::Abort(args) => decide(client, args, v1::RolloutAction::Abort).await,
+        RolloutCommand::Promote(args) => decide(client, args, wire::RolloutAction::Promote).await,
+        RolloutCommand::Abort(args) => decide(client, args, wire::RolloutAction::Abort).await,
         RolloutCommand::Undo(args) => rollback(client, args).await,
         RolloutCommand::History(args) => history(client, args).await,
     }
@@ -45,7 +45,7 @@ pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<Exi
 
 async fn pause(client: &Client, args: RolloutPauseArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, WaitArgs::default());
-    let action = v1::RolloutAction::Pause;
+    let action = wire::RolloutAction::Pause;
     match send_action(client, &service, action, args.reason).await {
         Ok(response) if response.unchanged => {
             watch::report(&service, &RolloutResult::NothingToDo, wait)
@@ -60,7 +60,7 @@ async fn pause(client: &Client, args: RolloutPauseArgs) -> anyhow::Result<ExitCo
 
 async fn resume(client: &Client, args: RolloutResumeArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, args.wait);
-    let action = v1::RolloutAction::Resume;
+    let action = wire::RolloutAction::Resume;
     match send_action(client, &service, action, args.reason).await {
         Ok(_) if wait.detach => {
             output::line(&service)?;
@@ -75,7 +75,7 @@ async fn resume(client: &Client, args: RolloutResumeArgs) -> anyhow::Result<Exit
 async fn decide(
     client: &Client,
     args: RolloutResumeArgs,
-    action: v1::RolloutAction,
+    action: wire::RolloutAction,
 ) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service, args.wait);
     match send_action(client, &service, action, args.reason).await {
@@ -94,10 +94,10 @@ async fn decide(
 async fn send_action(
     client: &Client,
     service: &str,
-    action: v1::RolloutAction,
+    action: wire::RolloutAction,
     reason: Option<String>,
-) -> anyhow::Result<v1::UpdateServiceAnswer> {
-    let message = v1::ChangeRolloutRequest {
+) -> anyhow::Result<wire::UpdateServiceAnswer> {
+    let message = wire::ChangeRolloutRequest {
         reference: service.to_owned(),
         action: action.into(),
         by: current_user(),

@@ -12,10 +12,9 @@ use serde::Serialize;
 use skep_client::rpc;
 use skep_fs::input;
 use skep_proto::limits::INPUT_FILE;
-use skep_proto::message;
 use skep_proto::option::SEPARATOR;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::objects::for_each;
@@ -101,7 +100,10 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
         } => migrate(client, changes(*settings)?, plan, &list).await?,
         RouteCommand::Renew { hosts } => {
             return for_each(&hosts, |host| async move {
-                let message = message!(v2::RenewCertificateRequest { host });
+                let message = wire::RenewCertificateRequest {
+                    host,
+                    ..Default::default()
+                };
                 client.api().call(rpc::RENEW_CERTIFICATE, &message).await?;
                 Ok(output::line(&message.host)?)
             })
@@ -119,7 +121,7 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
     Ok(ExitCode::SUCCESS)
 }
 
-async fn list(client: &Client) -> anyhow::Result<v2::ListRoutesResponse> {
+async fn list(client: &Client) -> anyhow::Result<wire::ListRoutesResponse> {
     Ok(client.api().query(rpc::LIST_ROUTES).await?)
 }
 
@@ -178,7 +180,10 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
 }
 
 async fn update(client: &Client, settings: BTreeMap<String, String>) -> anyhow::Result<()> {
-    let message = message!(v2::UpdateRouteSettingsRequest { settings });
+    let message = wire::UpdateRouteSettingsRequest {
+        settings,
+        ..Default::default()
+    };
     client
         .api()
         .call(rpc::UPDATE_ROUTE_SETTINGS, &message)
@@ -196,7 +201,7 @@ async fn configure(client: &Client, settings: BTreeMap<String, String>) -> anyho
             .routes
             .iter()
             .filter(|route| !kept.contains(&route.url));
-        let name = |route: &v2::RouteEntry| {
+        let name = |route: &wire::RouteEntry| {
             format!("this withdraws {} of service {}", route.url, route.service)
         };
         warn(&Vec::from_iter(withdrawn.map(name)));
@@ -218,7 +223,10 @@ async fn migrate(
     only_plans: bool,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
-    let message = message!(v2::PlanMigrationRequest { settings });
+    let message = wire::PlanMigrationRequest {
+        settings,
+        ..Default::default()
+    };
     let plan = client.api().call(rpc::PLAN_MIGRATION, &message).await?;
     if !only_plans {
         let mut all = list(client).await?.settings;

@@ -13,7 +13,7 @@ use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::Task;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 #[doc(hidden)]
 pub use crate::compat::in_commands_rows::*;
@@ -77,7 +77,7 @@ impl ServiceRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: v1::ServiceEntry) -> anyhow::Result<Self> {
+    pub fn read(entry: wire::ServiceEntry) -> anyhow::Result<Self> {
         let service = Service::try_from(entry.service.context("the response has no service")?)?;
         Ok(Self {
             id: service.id.to_string(),
@@ -191,7 +191,7 @@ impl TaskRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: v1::TaskEntry) -> anyhow::Result<Self> {
+    pub fn read(entry: wire::TaskEntry) -> anyhow::Result<Self> {
         let task = Task::try_from(entry.task.context("the response has no task")?)?;
         let spec = entry.spec.map(TaskSpec::try_from).transpose()?;
         let ports = entry.ports.into_iter().map(PortBinding::try_from);
@@ -280,7 +280,7 @@ impl NodeRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: v1::NodeEntry) -> anyhow::Result<Self> {
+    pub fn read(entry: wire::NodeEntry) -> anyhow::Result<Self> {
         let node = Node::try_from(entry.node.context("the response has no node")?)?;
         let manager = match (node.manages(), entry.leader, entry.reachable) {
             (false, ..) => "",
@@ -358,7 +358,7 @@ impl NetworkRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: v1::NetworkEntry) -> anyhow::Result<Self> {
+    pub fn read(entry: wire::NetworkEntry) -> anyhow::Result<Self> {
         let network = Network::try_from(entry.network.context("the response has no network")?)?;
         let (driver, scope) = match network.is_bridge() {
             true => ("bridge", "local"),

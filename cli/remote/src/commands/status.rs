@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 use skep_deploy::query;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::client::{Client, rpc_error};
 use super::rows::{self, ago};
@@ -90,9 +90,9 @@ pub(super) async fn run(client: &Client, args: StatusArgs) -> anyhow::Result<Exi
     Ok(ExitCode::from(status.exit_code()))
 }
 
-impl From<v2::GetStatusResponse> for ClusterStatus {
-    fn from(response: v2::GetStatusResponse) -> Self {
-        let count = |count: Option<v2::HealthyCount>| {
+impl From<wire::GetStatusResponse> for ClusterStatus {
+    fn from(response: wire::GetStatusResponse) -> Self {
+        let count = |count: Option<wire::HealthyCount>| {
             let count = count.unwrap_or_default();
             Count {
                 healthy: count.healthy,
@@ -231,23 +231,22 @@ impl ProblemRow {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::message;
 
     use super::*;
 
     fn status(severities: &[&str]) -> ClusterStatus {
-        let problems = severities.iter().map(|severity| {
-            message!(v2::Problem {
-                name: "crash-loop".to_owned(),
-                severity: (*severity).to_owned(),
-                cause: format!("\u{1b}[2J{}", "exited ".repeat(30)),
-                command: "skep service logs web".to_owned(),
-            })
+        let problems = severities.iter().map(|severity| wire::Problem {
+            name: "crash-loop".to_owned(),
+            severity: (*severity).to_owned(),
+            cause: format!("\u{1b}[2J{}", "exited ".repeat(30)),
+            command: "skep service logs web".to_owned(),
+            ..Default::default()
         });
-        ClusterStatus::from(message!(v2::GetStatusResponse {
+        ClusterStatus::from(wire::GetStatusResponse {
             problems: problems.collect(),
             has_quorum: true,
-        }))
+            ..Default::default()
+        })
     }
 
     #[test]

@@ -19,11 +19,9 @@ use skep_machine::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::level::{ClusterFeature, Feature};
-use skep_proto::message;
 use skep_proto::node::Availability;
 use skep_proto::option::VolumeLoss;
-use skep_proto::wire::v2;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::client::Client;
 use super::encryption;
@@ -70,7 +68,7 @@ pub(crate) async fn execute(client: &Client, command: SwarmRequest) -> anyhow::R
 }
 
 fn available(typed: AvailabilityArg) -> i32 {
-    v1::Availability::from(Availability::from(typed)).into()
+    wire::Availability::from(Availability::from(typed)).into()
 }
 
 /// Returns the initial settings of a new cluster.
@@ -103,10 +101,10 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
     let place = args.door.advertise_addr.as_ref();
     let is_typed = place.is_some_and(|place| place.port.is_some());
     let listen = Some(listen).filter(|_| is_typed || !args.force_new_cluster);
-    let message = v1::InitRequest {
-        advertise: advertise.map(v1::Address::from),
-        listen: listen.map(v1::Address::from),
-        spec: Some(v1::ClusterSpec::from(&settings(&args))),
+    let message = wire::InitRequest {
+        advertise: advertise.map(wire::Address::from),
+        listen: listen.map(wire::Address::from),
+        spec: Some(wire::ClusterSpec::from(&settings(&args))),
         availability: available(args.availability),
         force_new_cluster: args.force_new_cluster,
         autolock: args.autolock,
@@ -144,14 +142,14 @@ fn warn_of_firewall(client: &Client, ports: Option<(u16, u16)>) {
 async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     let mut managers = Vec::new();
     for remote in &args.remotes {
-        managers.extend(resolve(remote).await?.into_iter().map(v1::Address::from));
+        managers.extend(resolve(remote).await?.into_iter().map(wire::Address::from));
     }
     let addresses = Addresses::read(client, &args.door)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
-    let message = v1::JoinClusterRequest {
+    let message = wire::JoinClusterRequest {
         token: args.token,
         managers,
-        advertise: advertise.map(v1::Address::from),
+        advertise: advertise.map(wire::Address::from),
         listen: Some(listen.into()),
         availability: available(args.availability),
         labels: labels(&args.label).context("--label")?,
@@ -160,7 +158,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     client.adopt_cluster().await;
     addresses.finish(client).await?;
     let role = match response.role() {
-        v1::Role::Manager => "manager",
+        wire::Role::Manager => "manager",
         _ => "worker",
     };
     output::line(&format!("This node joined a swarm as a {role}."))?;
@@ -202,15 +200,15 @@ async fn warn_without_session(client: &Client) {
 
 async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<ExitCode> {
     let role = match args.role {
-        RoleArg::Worker => v1::Role::Worker,
-        RoleArg::Manager => v1::Role::Manager,
+        RoleArg::Worker => wire::Role::Worker,
+        RoleArg::Manager => wire::Role::Manager,
     };
     let rotate = if args.rotate {
         vec![role.into()]
     } else {
         Vec::new()
     };
-    let message = v1::JoinTokensRequest {
+    let message = wire::JoinTokensRequest {
         rotate,
         ..Default::default()
     };
@@ -241,7 +239,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
 async fn update(
     client: &Client,
     args: ClusterArgs,
-    on_loss: Option<v2::VolumeLoss>,
+    on_loss: Option<wire::VolumeLoss>,
 ) -> anyhow::Result<ExitCode> {
     let ownership = ClusterFeature::VolumeOwnership;
     if on_loss.is_some() {
@@ -256,7 +254,7 @@ async fn update(
     if let Some(feature) = stateful.or(args.rebalance_after.map(|_| Feature::Rebalancing)) {
         super::client::require_cluster_feature(client, feature).await?;
     }
-    let message = v1::UpdateClusterRequest {
+    let message = wire::UpdateClusterRequest {
         heartbeat_ms: millis(args.heartbeat_period),
         down_after_ms: millis(args.down_after),
         orphan_after_ms: millis(args.orphan_after),
@@ -277,9 +275,10 @@ async fn update(
     };
     let cluster = client.api().call(rpc::UPDATE_CLUSTER, &message).await?;
     if let Some(on_loss) = on_loss {
-        let message = message!(v2::SetVolumeLossRequest {
-            on_loss: on_loss.into()
-        });
+        let message = wire::SetVolumeLossRequest {
+            on_loss: on_loss.into(),
+            ..Default::default()
+        };
         client.api().call(rpc::SET_VOLUME_LOSS, &message).await?;
     } else if stateful.is_some() && cluster.feature_level >= ownership.level() {
         output::notice(
@@ -295,7 +294,7 @@ async fn update(
 }
 
 async fn leave(client: &Client, args: LeaveArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::LeaveRequest { force: args.force };
+    let message = wire::LeaveRequest { force: args.force };
     client.api().call(rpc::LEAVE, &message).await?;
     output::line("Node left the swarm.")?;
     Ok(ExitCode::SUCCESS)

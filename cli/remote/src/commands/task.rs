@@ -10,7 +10,7 @@ use std::process::ExitCode;
 
 use skep_client::rpc;
 use skep_proto::ids::ServiceId;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::client::Client;
 use super::rows::TaskRow;
@@ -33,7 +33,7 @@ pub(crate) async fn execute(client: &Client, command: TaskSubcommand) -> anyhow:
 /// Returns an error to show to the user.
 pub async fn run(client: &Client, command: TaskCommand) -> anyhow::Result<ExitCode> {
     match command {
-        TaskCommand::Ls(args) => list(client, v1::ListTasksRequest::default(), &args).await,
+        TaskCommand::Ls(args) => list(client, wire::ListTasksRequest::default(), &args).await,
         TaskCommand::Inspect(args) => inspect(client, args).await,
         TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Tasks).await,
         TaskCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Cluster).await,
@@ -49,7 +49,7 @@ pub fn capital(word: &str) -> String {
     })
 }
 
-fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
+fn rows(list: wire::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
     let images = list.specs.into_iter().filter_map(|listed| {
         let image = listed.spec?.container?.image?;
         Some(((listed.service, listed.template), image.name))
@@ -73,7 +73,7 @@ fn rows(list: v1::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
 /// Returns an error to show to the user.
 pub async fn list(
     client: &Client,
-    filter: v1::ListTasksRequest,
+    filter: wire::ListTasksRequest,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
     list_with(client, filter, args, Naming::Names).await
@@ -99,7 +99,7 @@ impl From<args::NamingArgs> for Naming {
 /// Like [`list`]. Filters match names with either naming.
 pub(super) async fn list_with(
     client: &Client,
-    filter: v1::ListTasksRequest,
+    filter: wire::ListTasksRequest,
     args: &ListArgs,
     naming: Naming,
 ) -> anyhow::Result<ExitCode> {
@@ -129,7 +129,7 @@ pub(super) async fn list_with(
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
-        let message = v1::GetRequest {
+        let message = wire::GetRequest {
             reference,
             read: None,
         };

@@ -21,11 +21,10 @@ use skep_proto::engine_api::ClientCertificate;
 use skep_proto::ids::TokenId;
 use skep_proto::image::Digest;
 use skep_proto::level::{ClusterFeature, Feature};
-use skep_proto::message;
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest};
 use skep_proto::validate;
-use skep_proto::wire::{self, WireId, successor, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::client::{Client, require_cluster_feature};
 use super::docker::time as docker_time;
@@ -92,7 +91,7 @@ async fn store(
     id: TokenId,
     digest: Digest,
     rights: &RightsArgs,
-) -> anyhow::Result<v1::CreateTokenAnswer> {
+) -> anyhow::Result<wire::CreateTokenAnswer> {
     let failure_logs = rights.failure_logs;
     let spec = if rights.stack.is_empty() {
         spec(args)?
@@ -115,7 +114,7 @@ async fn store(
             .require(level)
             .map_err(anyhow::Error::msg)?;
     }
-    let message = message!(successor::CreateTokenRequest {
+    let message = wire::CreateTokenRequest {
         id: id.to_bytes(),
         digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
@@ -123,11 +122,12 @@ async fn store(
         stacks: rights.stack.clone(),
         allowed: rights.allow.clone(),
         failure_logs,
-    });
+        ..Default::default()
+    };
     Ok(client.api().call(rpc::CREATE_TOKEN, &message).await?)
 }
 
-fn validity(response: &v1::CreateTokenAnswer) -> String {
+fn validity(response: &wire::CreateTokenAnswer) -> String {
     let end = response.expires_ms.map(WallTime::from_unix_millis);
     format!("until {}", end.map_or("it is removed".into(), time))
 }
@@ -243,7 +243,7 @@ struct TokenRow {
 }
 
 impl TokenRow {
-    fn of(token: &Token, all: &successor::ListTokensAnswer) -> Self {
+    fn of(token: &Token, all: &wire::ListTokensAnswer) -> Self {
         let none = DeployScope::default();
         let grant = all
             .stack_tokens
@@ -289,7 +289,7 @@ const COLUMNS: &[Column<TokenRow>] = &[
     }),
 ];
 
-async fn list(client: &Client) -> anyhow::Result<successor::ListTokensAnswer> {
+async fn list(client: &Client) -> anyhow::Result<wire::ListTokensAnswer> {
     Ok(client.api().query(rpc::LIST_TOKENS).await?)
 }
 
@@ -307,7 +307,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode> {
     let (form, mut rows, mut documents) = (args.form(), Vec::new(), Vec::new());
     for reference in &args.objects {
-        let message = v1::GetTokenRequest {
+        let message = wire::GetTokenRequest {
             reference: reference.clone(),
         };
         let token = client.api().call(rpc::GET_TOKEN, &message).await?;
@@ -346,7 +346,7 @@ fn details(token: &Token, row: &TokenRow) -> Value {
 
 async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.objects, |reference| async move {
-        let message = v1::RemoveTokenRequest {
+        let message = wire::RemoveTokenRequest {
             reference: reference.clone(),
             ..Default::default()
         };

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use skep_client::rpc;
 use skep_proto::time::WallTime;
-use skep_proto::wire::{self, successor, v1};
+use skep_proto::wire;
 
 use super::client::Client;
 use super::rows::{ago, time};
@@ -72,7 +72,7 @@ const VOLUMES: &[Column<VolumeUsage>] = &[
 /// Returns an error to show to the user.
 pub(super) async fn show(
     client: &Client,
-    stored: &v1::StoredAnswer,
+    stored: &wire::StoredAnswer,
     args: &ListArgs,
 ) -> anyhow::Result<ExitCode> {
     if args.quiet || !args.filter.is_empty() {
@@ -101,11 +101,11 @@ pub(super) async fn show(
 
 async fn containers(
     client: &Client,
-    stored: &v1::StoredAnswer,
+    stored: &wire::StoredAnswer,
 ) -> anyhow::Result<Vec<ContainerUsage>> {
-    let request = v1::ListContainersRequest {};
+    let request = wire::ListContainersRequest {};
     let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
-    let usage = |entry: v1::ContainerEntry| ContainerUsage {
+    let usage = |entry: wire::ContainerEntry| ContainerUsage {
         size: stored.container_bytes.get(&entry.id).copied().unwrap_or(0),
         id: entry.id,
         image: entry.image,
@@ -117,7 +117,7 @@ async fn containers(
 
 async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<ImageUsage>> {
     let images = client.api().query(rpc::LIST_IMAGES).await?.images;
-    let usage = |image: v1::NodeImage| {
+    let usage = |image: wire::NodeImage| {
         let id = wire::digest(&image.digest, "digest")?.to_string();
         let is_it =
             |one: &&ContainerUsage| image.names.contains(&one.image) || one.image.contains(&id);
@@ -135,9 +135,9 @@ async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<Im
     images.into_iter().map(usage).collect()
 }
 
-async fn volumes(client: &Client, stored: &v1::StoredAnswer) -> anyhow::Result<Vec<VolumeUsage>> {
+async fn volumes(client: &Client, stored: &wire::StoredAnswer) -> anyhow::Result<Vec<VolumeUsage>> {
     let volumes = client.api().query(rpc::LIST_VOLUMES).await?.volumes;
-    let usage = |volume: successor::Volume| VolumeUsage {
+    let usage = |volume: wire::Volume| VolumeUsage {
         size: stored.volume_bytes.get(&volume.name).copied().unwrap_or(0),
         links: volume.users.len(),
         name: volume.name,

@@ -14,7 +14,7 @@ use serde_json::Value;
 use skep_client::{Code, Prune, RpcError, rpc};
 use skep_proto::time::WallTime;
 use skep_proto::validate;
-use skep_proto::wire::{successor, v1};
+use skep_proto::wire;
 
 use super::client::{Client, show_warnings};
 use super::objects::{for_each, labels, prune_options, run_prune};
@@ -89,7 +89,7 @@ struct VolumeRow {
 }
 
 impl VolumeRow {
-    fn of(volume: successor::Volume) -> Self {
+    fn of(volume: wire::Volume) -> Self {
         let volume = volume.without_driver_labels();
         Self {
             name: volume.name,
@@ -135,7 +135,7 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = labels(&args.opt)?;
     validate::volume_driver("--opt", Some(&args.driver), &options)?;
     let message =
-        successor::CreateVolumeRequest::new(args.name, &args.driver, options, labels(&args.label)?);
+        wire::CreateVolumeRequest::new(args.name, &args.driver, options, labels(&args.label)?);
     let made = client.api().call(rpc::CREATE_VOLUME, &message).await?;
     output::line(&made.name)?;
     Ok(ExitCode::SUCCESS)
@@ -161,7 +161,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     for name in args.objects {
         let found = client
             .api()
-            .call(rpc::GET_VOLUME, &v1::GetVolumeRequest { name })
+            .call(rpc::GET_VOLUME, &wire::GetVolumeRequest { name })
             .await;
         let row = VolumeRow::of(found?);
         details.push(row.details());
@@ -172,7 +172,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 }
 
 async fn remove(client: &Client, name: String) -> Result<(), RpcError> {
-    let message = v1::RemoveVolumeRequest { name };
+    let message = wire::RemoveVolumeRequest { name };
     client
         .api()
         .call(rpc::REMOVE_VOLUME, &message)
@@ -238,9 +238,10 @@ mod tests {
 
     #[test]
     fn volume_names_are_not_truncated() {
-        let row = VolumeRow::of(skep_proto::message!(successor::Volume {
+        let row = VolumeRow::of(wire::Volume {
             name: "shop_postgres_rows".into(),
-        }));
+            ..Default::default()
+        });
         let table = output::table(&[row], COLUMNS, output::Width::Short);
         assert!(table.contains("shop_postgres_rows"), "{table}");
     }

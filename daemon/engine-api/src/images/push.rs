@@ -1,7 +1,7 @@
 //! `POST /images/{name}/push`.
 
 use skep_proto::image::familiar;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::{platform, repository};
 use crate::error::{Error, Result};
@@ -17,7 +17,7 @@ pub async fn push(call: Call) -> Reply {
         Some(tag) => format!("{}:{tag}", repository(&short)),
         None => call.name.clone(),
     };
-    let request = v1::PushRequest {
+    let request = wire::PushRequest {
         all_tags: !name.rsplit('/').next().is_some_and(|it| it.contains(':')),
         name,
         auth: call.registry_auth()?,
@@ -40,17 +40,17 @@ pub async fn push(call: Call) -> Reply {
     })
 }
 
-fn lines(message: v1::PushProgress) -> Result<Vec<u8>> {
+fn lines(message: wire::PushProgress) -> Result<Vec<u8>> {
     let mut out = Vec::new();
     for layer in &message.layers {
         let mounted = format!("Mounted from {}", layer.mounted_from);
         let (status, bytes) = match layer.phase() {
-            v1::UploadPhase::Uploading => ("Pushing", Some((layer.sent, layer.size))),
-            v1::UploadPhase::Retrying => ("Retrying", None),
-            v1::UploadPhase::Uploaded => ("Pushed", None),
-            v1::UploadPhase::Present => ("Layer already exists", None),
-            v1::UploadPhase::Mounted => (mounted.as_str(), None),
-            v1::UploadPhase::Waiting | v1::UploadPhase::Unspecified => ("Preparing", None),
+            wire::UploadPhase::Uploading => ("Pushing", Some((layer.sent, layer.size))),
+            wire::UploadPhase::Retrying => ("Retrying", None),
+            wire::UploadPhase::Uploaded => ("Pushed", None),
+            wire::UploadPhase::Present => ("Layer already exists", None),
+            wire::UploadPhase::Mounted => (mounted.as_str(), None),
+            wire::UploadPhase::Waiting | wire::UploadPhase::Unspecified => ("Preparing", None),
         };
         out.extend(progress::layer(&layer.digest, status, bytes)?);
     }

@@ -3,7 +3,7 @@
 use http::StatusCode;
 use skep_proto::image::{BUILT_IN, DEFAULT_REGISTRY, Image, familiar};
 use skep_proto::spec::Platform;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::error::Error;
 use crate::request::{self, Call};
@@ -48,7 +48,7 @@ pub async fn distribution(call: Call) -> Reply {
 pub async fn login(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
     let address = fields.text("ServerAddress");
-    let request = v1::LoginRequest {
+    let request = wire::LoginRequest {
         registry: request::registry(address.as_deref().unwrap_or(DEFAULT_REGISTRY)),
         auth: request::login(&mut fields)?,
     };

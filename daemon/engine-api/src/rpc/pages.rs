@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use prost::Message;
 use skep_client::Page;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
-/// A [`v1::ListServicesAnswer`].
+/// A [`wire::ListServicesAnswer`].
 #[derive(Message)]
 pub struct ServicePage {
     #[prost(message, repeated, tag = "1")]
@@ -14,7 +14,7 @@ pub struct ServicePage {
     pub next_page_token: Vec<u8>,
 }
 
-/// A [`v1::ServiceEntry`].
+/// A [`wire::ServiceEntry`].
 #[derive(Message)]
 pub struct ServiceEntry {
     #[prost(bytes = "bytes", tag = "1")]
@@ -27,18 +27,18 @@ pub struct ServiceEntry {
     pub completed: u32,
 }
 
-/// A [`v1::ListTasksAnswer`].
+/// A [`wire::ListTasksAnswer`].
 #[derive(Message)]
 pub struct TaskPage {
     #[prost(message, repeated, tag = "1")]
-    pub tasks: Vec<v1::TaskEntry>,
+    pub tasks: Vec<wire::TaskEntry>,
     #[prost(message, repeated, tag = "2")]
     pub specs: Vec<ListedTaskSpec>,
     #[prost(bytes = "vec", tag = "3")]
     pub next_page_token: Vec<u8>,
 }
 
-/// A [`v1::ListedTaskSpec`].
+/// A [`wire::ListedTaskSpec`].
 #[derive(Message)]
 pub struct ListedTaskSpec {
     #[prost(bytes = "bytes", tag = "1")]
@@ -73,9 +73,9 @@ mod tests {
 
     #[test]
     fn the_field_numbers_are_those_of_the_schema() {
-        let services = v1::ListServicesAnswer {
-            services: vec![v1::ServiceEntry {
-                service: Some(v1::Service {
+        let services = wire::ListServicesAnswer {
+            services: vec![wire::ServiceEntry {
+                service: Some(wire::Service {
                     version: 1,
                     ..Default::default()
                 }),
@@ -87,12 +87,12 @@ mod tests {
             next_page_token: vec![5],
         };
         assert_eq!(recoded::<ServicePage>(&services), services.encode_to_vec());
-        let tasks = v1::ListTasksAnswer {
-            tasks: vec![v1::TaskEntry::default()],
-            specs: vec![v1::ListedTaskSpec {
+        let tasks = wire::ListTasksAnswer {
+            tasks: vec![wire::TaskEntry::default()],
+            specs: vec![wire::ListedTaskSpec {
                 service: vec![1],
                 template: 2,
-                spec: Some(v1::TaskSpec {
+                spec: Some(wire::TaskSpec {
                     force: 3,
                     ..Default::default()
                 }),

@@ -9,21 +9,21 @@ use super::*;
 #[test]
 fn a_task_is_written_as_inspect_shows_it() {
     let network = NetworkId::new(4);
-    let attachment = v1::NetworkAddress {
+    let attachment = wire::NetworkAddress {
         network: network.to_bytes(),
         address: vec![10, 0, 0, 5],
     };
-    let task = Task::try_from(v1::Task {
+    let task = Task::try_from(wire::Task {
         id: TaskId::new(1).to_bytes(),
         version: 7,
         service: ServiceId::new(2).to_bytes(),
-        slot: Some(v1::Slot {
-            place: Some(v1::slot::Place::Replica(6)),
+        slot: Some(wire::Slot {
+            place: Some(wire::slot::Place::Replica(6)),
         }),
         node: Some(NodeId::new(3).to_bytes()),
-        desired: v1::TaskState::Shutdown.into(),
-        status: Some(v1::TaskStatus {
-            state: v1::TaskState::Failed.into(),
+        desired: wire::TaskState::Shutdown.into(),
+        status: Some(wire::TaskStatus {
+            state: wire::TaskState::Failed.into(),
             at_ms: 1_500,
             message: "a \"quote\"".into(),
             error: "two\nlines".into(),

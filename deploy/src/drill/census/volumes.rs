@@ -23,7 +23,6 @@ pub(super) struct UsedCopy {
 
 /// What becomes of a slot's use of a copy when its node is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum CopyUse {
     /// The data is on a share, which other nodes reach too.
     Shared,

@@ -9,7 +9,7 @@ use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
-use skep_proto::wire::{self, v1, v2};
+use skep_proto::wire;
 
 use crate::client::{Client, Connection};
 use crate::clock::wall_time;
@@ -25,7 +25,7 @@ pub async fn now(client: &Client) -> anyhow::Result<Census> {
 pub async fn before(
     client: &Client,
     connection: Option<&Connection>,
-    plan: &v1::DrillPlan,
+    plan: &wire::DrillPlan,
 ) -> anyhow::Result<Census> {
     let (mut census, tasks) = with_tasks(client).await?;
     add_copies(connection, &mut census).await?;
@@ -40,7 +40,7 @@ pub async fn plan_warnings(
     connection: &Connection,
     kind: DrillKind,
     lasts: Duration,
-    plan: &v1::DrillPlan,
+    plan: &wire::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     find_warnings(&connection.client, Some(connection), kind, lasts, plan).await
 }
@@ -50,7 +50,7 @@ pub async fn warnings(
     client: &Client,
     kind: DrillKind,
     lasts: Duration,
-    plan: &v1::DrillPlan,
+    plan: &wire::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     find_warnings(client, None, kind, lasts, plan).await
 }
@@ -60,7 +60,7 @@ async fn find_warnings(
     connection: Option<&Connection>,
     kind: DrillKind,
     lasts: Duration,
-    plan: &v1::DrillPlan,
+    plan: &wire::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
     let mut census = now(client).await?;
@@ -96,9 +96,9 @@ async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> any
         for user in &copy.users {
             let kind = match (copy.status(), user.on_loss()) {
                 // The record is of a removed service with this name, or of a mount that is gone.
-                (_, v2::VolumeLoss::Unspecified) => continue,
-                (v2::CopyStatus::Shared, _) => CopyUse::Shared,
-                (_, v2::VolumeLoss::Wait) => CopyUse::Waits,
+                (_, wire::VolumeLoss::Unspecified) => continue,
+                (wire::CopyStatus::Shared, _) => CopyUse::Shared,
+                (_, wire::VolumeLoss::Wait) => CopyUse::Waits,
                 _ => CopyUse::Leaves,
             };
             census.add_copy(&user.name, &copy.name, node, kind);
@@ -111,11 +111,11 @@ async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> any
 async fn add_image_volumes(
     client: &Client,
     census: &mut Census,
-    plan: &v1::DrillPlan,
+    plan: &wire::DrillPlan,
 ) -> anyhow::Result<()> {
     for service in &plan.services {
         let id: ServiceId = wire::id(&service.id, "service")?;
-        let request = v1::AnonymousVolumesRequest {
+        let request = wire::AnonymousVolumesRequest {
             service: id.to_string(),
         };
         let response = match client.api().call(rpc::ANONYMOUS_VOLUMES, &request).await {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::host::DrillHost;
 use super::options::DrillOptions;
@@ -174,7 +174,7 @@ impl Step {
     ///
     /// # Errors
     /// Fails if its target does not exist or no manager responds.
-    pub async fn plan(&self, client: &Client) -> anyhow::Result<v1::DrillPlan> {
+    pub async fn plan(&self, client: &Client) -> anyhow::Result<wire::DrillPlan> {
         plan(client, &drill_request(client, self.wanted.params()).await?).await
     }
 }

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::client::Connection;
 
@@ -38,7 +38,7 @@ pub struct ProbeTiming {
 }
 
 /// Receives the result of each probe request.
-pub type OnProbed<'a> = dyn Fn(v1::Probed) -> BoxFuture<'a, ()> + Sync + 'a;
+pub type OnProbed<'a> = dyn Fn(wire::Probed) -> BoxFuture<'a, ()> + Sync + 'a;
 
 /// The program that drives a drill.
 pub trait DrillHost: Send + Sync {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::FutureExt;
 use skep_client::{Code, Responses, RpcError, rpc};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -106,12 +106,12 @@ impl Prober {
     }
 
     /// Probes from a task. No other probe covers this path, so requests count as lost while the node is unreachable.
-    async fn inside(self, ends: Responses<v1::Probed>) {
+    async fn inside(self, ends: Responses<wire::Probed>) {
         let mut ends = Ok(ends);
         loop {
             let why = self.follow(ends).await;
             let error = Some(format!("request results are unknown: {why}"));
-            self.report(v1::Probed {
+            self.report(wire::Probed {
                 error,
                 ..v1::Probed::default()
             })
@@ -121,14 +121,14 @@ impl Prober {
         }
     }
 
-    async fn open(&self) -> Result<Responses<v1::Probed>, RpcError> {
+    async fn open(&self) -> Result<Responses<wire::Probed>, RpcError> {
         let (node, task) = match self.target.source {
             ProbeSource::Driver => (Vec::new(), None),
             ProbeSource::Node(node) => (node.to_bytes(), None),
             ProbeSource::Task(node, task) => (node.to_bytes(), Some(task.to_string())),
         };
         let endpoint = self.target.endpoint.clone();
-        let message = v1::ProbeRequest {
+        let message = wire::ProbeRequest {
             node,
             task,
             address: Some(endpoint.address.into()),
@@ -159,7 +159,7 @@ impl Prober {
     }
 
     /// Forwards the results from a node, and returns why the stream ended.
-    async fn follow(&self, ends: Result<Responses<v1::Probed>, RpcError>) -> String {
+    async fn follow(&self, ends: Result<Responses<wire::Probed>, RpcError>) -> String {
         let passed = async {
             let mut ends = ends?;
             while let Some(end) = ends.message().await? {
@@ -173,7 +173,7 @@ impl Prober {
     }
 
     /// Reports a result. Results arrive as requests finish, so the local clock suffices to compute the start time.
-    async fn report(&self, end: v1::Probed) {
+    async fn report(&self, end: wire::Probed) {
         let now = self.clock.now();
         // An older node does not say what is in flight, but nothing is for longer than the timeout.
         let pending = end.oldest_pending_ms.unwrap_or(millis(self.timing.within));

@@ -5,8 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use skep_client::{Code, request_id, rpc};
 use skep_proto::drill::{Drill, START_DELAY};
-use skep_proto::wire::successor;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::options::DrillParams;
 use crate::client::Client;
@@ -32,15 +31,15 @@ async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
 pub async fn drill_request(
     client: &Client,
     params: DrillParams<'_>,
-) -> anyhow::Result<v1::DrillRequest> {
-    Ok(v1::DrillRequest {
+) -> anyhow::Result<wire::DrillRequest> {
+    Ok(wire::DrillRequest {
         request: request_id(),
         kind: if params.kind.is_reboot(params.lasts) {
-            successor::DrillKind::Reboot.into()
+            wire::DrillKind::Reboot.into()
         } else if params.kind.is_pause(params.lasts) {
-            successor::DrillKind::Pause.into()
+            wire::DrillKind::Pause.into()
         } else {
-            v1::DrillKind::from(params.kind).into()
+            wire::DrillKind::from(params.kind).into()
         },
         target: params.target.map(str::to_owned),
         lasts_ms: millis(params.lasts),
@@ -62,12 +61,15 @@ pub fn lease(duration: Duration, max_recovery: Duration) -> Duration {
 ///
 /// # Errors
 /// Fails if the target does not exist or no manager responds.
-pub async fn plan(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<v1::DrillPlan> {
+pub async fn plan(
+    client: &Client,
+    message: &wire::DrillRequest,
+) -> anyhow::Result<wire::DrillPlan> {
     Ok(client.api().call(rpc::PLAN_DRILL, message).await?)
 }
 
 /// Starts the drill.
-pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Result<Drill> {
+pub async fn begin(client: &Client, message: &wire::DrillRequest) -> anyhow::Result<Drill> {
     let response = client.api().call(rpc::BEGIN_DRILL, message).await?;
     let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
@@ -78,7 +80,7 @@ pub async fn begin(client: &Client, message: &v1::DrillRequest) -> anyhow::Resul
 /// # Errors
 /// Fails if there is no such drill or no manager responds.
 pub async fn stop(client: &Client, reference: Option<String>) -> anyhow::Result<Drill> {
-    let message = v1::EndDrillRequest {
+    let message = wire::EndDrillRequest {
         reference,
         verdict: "stopped".to_owned(),
         report: String::new(),

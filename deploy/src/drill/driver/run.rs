@@ -10,7 +10,7 @@ use skep_client::rpc;
 use skep_proto::drill::{Drill, DrillKind, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -182,7 +182,7 @@ fn kept_tasks(drill: &Drill) -> Option<Kept> {
 }
 
 /// Returns the ID of the plan's target, to name in the request.
-fn chosen(kind: DrillKind, plan: &v1::DrillPlan) -> anyhow::Result<Option<String>> {
+fn chosen(kind: DrillKind, plan: &wire::DrillPlan) -> anyhow::Result<Option<String>> {
     use skep_proto::drill::DrillKind;
     use skep_proto::ids::TaskId;
     Ok(match (kind, &plan.task) {
@@ -292,7 +292,7 @@ impl Watcher<'_> {
         self.audit.findings(&self.requests, returned, deadline)
     }
 
-    fn see(&mut self, message: v1::DrillPicture, at: u64) {
+    fn see(&mut self, message: wire::DrillPicture, at: u64) {
         match convert_snapshot(message, at, &self.names) {
             Ok(snapshot) => self.watch.see(snapshot),
             Err(error) => self
@@ -332,7 +332,7 @@ impl Watcher<'_> {
             report.verdict = Verdict::Failed;
             report.reasons.insert(0, "it was interrupted".to_owned());
         }
-        let message = v1::EndDrillRequest {
+        let message = wire::EndDrillRequest {
             reference: Some(drill.id.to_string()),
             verdict: match ending {
                 Ending::Seen | Ending::Refused => report.verdict.word().to_owned(),
@@ -360,7 +360,7 @@ impl Watcher<'_> {
 /// An observation made during a drill.
 enum WatchEvent {
     /// A snapshot, with its arrival time.
-    Snapshot(u64, Box<v1::DrillPicture>),
+    Snapshot(u64, Box<wire::DrillPicture>),
     /// The leader known to this node at this time.
     Leads(u64, NodeId),
     /// What ran at this time.
@@ -390,7 +390,7 @@ async fn watch_snapshots(
     events: mpsc::Sender<WatchEvent>,
 ) {
     loop {
-        let message = v1::WatchDrillRequest {
+        let message = wire::WatchDrillRequest {
             id: drill.to_bytes(),
         };
         let opened = tokio::time::timeout(
@@ -432,7 +432,7 @@ async fn watch_leader(client: Client, clock: Clock, events: mpsc::Sender<WatchEv
 
 /// Converts a snapshot from its wire format.
 fn convert_snapshot(
-    from: v1::DrillPicture,
+    from: wire::DrillPicture,
     arrived: u64,
     names: &BTreeMap<NodeId, String>,
 ) -> anyhow::Result<DrillSnapshot> {

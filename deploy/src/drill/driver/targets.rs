@@ -13,7 +13,7 @@ use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
 use super::options::Probe;
@@ -52,7 +52,7 @@ pub struct TargetSelector<'a> {
     /// The kind of drill.
     pub kind: DrillKind,
     /// The drill's plan, with the node or task that it affects.
-    pub plan: &'a v1::DrillPlan,
+    pub plan: &'a wire::DrillPlan,
     /// All nodes.
     pub nodes: &'a [Node],
     /// Receives the notices.

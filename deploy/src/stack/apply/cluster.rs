@@ -9,7 +9,7 @@ use skep_proto::level::Feature;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::call::{RejectReason, rejected};
 use super::origin::Origin;
@@ -34,12 +34,12 @@ pub enum ApplyMode {
 pub async fn services(
     client: &Client,
     stack: Option<&str>,
-) -> anyhow::Result<Vec<v1::ServiceEntry>> {
+) -> anyhow::Result<Vec<wire::ServiceEntry>> {
     let labels: BTreeMap<String, String> = stack
         .map(|stack| (NAMESPACE.to_owned(), stack.to_owned()))
         .into_iter()
         .collect();
-    let message = v1::ListServicesRequest {
+    let message = wire::ListServicesRequest {
         labels,
         ..Default::default()
     };
@@ -84,7 +84,7 @@ pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
 }
 
 /// Converts a service for planning; `None` if it is being removed.
-pub fn existing_service(entry: v1::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
+pub fn existing_service(entry: wire::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
     let service = Service::try_from(entry.service.context("the response has no service")?)?;
     let left = match service.spec.mode.is_job() {
         true => entry.desired > 0 && !skep_proto::option::is_scheduled(&service.spec),
@@ -126,7 +126,7 @@ pub async fn present_of(
         if networks.contains_key(&used.network) {
             continue;
         }
-        let message = v1::GetNetworkRequest {
+        let message = wire::GetNetworkRequest {
             reference: used.network.to_string(),
             alone: true,
             ..Default::default()
@@ -147,8 +147,8 @@ pub async fn present_of(
     ))
 }
 
-fn get(reference: &str) -> v1::GetRequest {
-    v1::GetRequest {
+fn get(reference: &str) -> wire::GetRequest {
+    wire::GetRequest {
         reference: reference.to_owned(),
         read: None,
     }
@@ -160,8 +160,8 @@ pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow:
     if spec.encrypted {
         require_cluster_feature(client, Feature::EncryptedNetworks).await?;
     }
-    let message = v1::CreateNetworkRequest {
-        spec: Some(v1::NetworkSpec::from(spec)),
+    let message = wire::CreateNetworkRequest {
+        spec: Some(wire::NetworkSpec::from(spec)),
         ..Default::default()
     };
     let response = client
@@ -180,11 +180,11 @@ pub async fn create_service(
     origin: Origin,
 ) -> anyhow::Result<ServiceId> {
     let client = session.client;
-    let message = v1::CreateServiceRequest {
+    let message = wire::CreateServiceRequest {
         keep_platforms: false,
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
-        spec: Some(v1::ServiceSpec::from(spec)),
+        spec: Some(wire::ServiceSpec::from(spec)),
         by: session.user.to_owned(),
         why: String::new(),
         ..Default::default()
@@ -205,16 +205,16 @@ pub async fn update_service(
     spec: &ServiceSpec,
     origin: Origin,
     run: ApplyMode,
-) -> anyhow::Result<v1::UpdateServiceAnswer> {
+) -> anyhow::Result<wire::UpdateServiceAnswer> {
     let client = session.client;
-    let message = v1::UpdateServiceRequest {
+    let message = wire::UpdateServiceRequest {
         client_level: skep_proto::level::KNOWN,
         registry_auth: origin.auth,
         no_resolve_image: origin.no_resolve_image,
         only_try: run == ApplyMode::Try,
         reference: old.id.to_string(),
         revision: Some(old.revision),
-        spec: Some(v1::ServiceSpec::from(spec)),
+        spec: Some(wire::ServiceSpec::from(spec)),
         by: session.user.to_owned(),
         newest_files: run == ApplyMode::Change,
         ..Default::default()
@@ -230,7 +230,7 @@ pub async fn update_service(
 
 /// Removes a service.
 pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<()> {
-    let message = v1::RemoveServiceRequest {
+    let message = wire::RemoveServiceRequest {
         reference: reference.to_owned(),
         ..Default::default()
     };
@@ -244,7 +244,7 @@ pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<
 
 /// Whether a standalone container is on a network.
 pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
-    let message = v1::GetNetworkRequest {
+    let message = wire::GetNetworkRequest {
         reference: id.to_string(),
         ..Default::default()
     };
@@ -254,7 +254,7 @@ pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
 
 /// Removes a network.
 pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()> {
-    let message = v1::RemoveNetworkRequest {
+    let message = wire::RemoveNetworkRequest {
         reference: id.to_string(),
         ..Default::default()
     };

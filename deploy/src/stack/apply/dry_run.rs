@@ -3,8 +3,8 @@
 use skep_client::{Code, rpc};
 use skep_proto::file::{FileId, FileSpec};
 use skep_proto::ids::NetworkId;
-use skep_proto::wire::v1::planned_change::Change;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::planned_change::Change;
+use skep_proto::wire::{self, WireId};
 
 use super::call::result_of_call;
 use super::origin::{self, ImageOptions, Origin};
@@ -40,7 +40,7 @@ pub async fn check(
         changes(desired, plan, prune, images)?.into_iter().unzip();
     let changes: Vec<_> = changes
         .into_iter()
-        .map(|change| v1::PlannedChange {
+        .map(|change| wire::PlannedChange {
             change: Some(change),
         })
         .collect();
@@ -58,7 +58,7 @@ pub async fn check(
         }
         Err(error) => return Err(result_of_call(&error).into()),
     };
-    let Some(v1::ChangeRefusal {
+    let Some(wire::ChangeRefusal {
         index,
         field,
         reason,
@@ -95,7 +95,7 @@ fn changes<'a>(
         let at = wanted
             .map(|network| format!("{}: ", network.at))
             .unwrap_or_default();
-        let network = v1::PlannedNetwork {
+        let network = wire::PlannedNetwork {
             id: id.to_bytes(),
             spec: Some(spec.into()),
         };
@@ -115,7 +115,7 @@ fn changes<'a>(
             labels: wanted.labels.clone(),
             template: wanted.template,
         };
-        let file = v1::PlannedFile {
+        let file = wire::PlannedFile {
             id: Some(id.into()),
             spec: Some((&spec).into()),
             content: wanted.content.clone().unwrap_or_default(),
@@ -140,7 +140,7 @@ fn changes<'a>(
                 no_resolve_image: true,
             },
         };
-        let service = v1::PlannedService {
+        let service = wire::PlannedService {
             spec: Some((&spec).into()),
             registry_auth: origin.auth,
             no_resolve_image: origin.no_resolve_image,

@@ -6,7 +6,7 @@ use skep_client::rpc;
 use skep_proto::rollout::{Request, RequestKind, Until};
 use skep_proto::spec::{RestartCondition, RestartPolicy, ServiceSpec};
 use skep_proto::task::Task;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::call::rejected;
 use super::cluster::{self, ApplyMode};
@@ -49,7 +49,7 @@ pub(super) async fn plan_reruns(client: &Client, plan: &mut Plan) -> anyhow::Res
 
 /// Whether the managers have given the last attempt up without a report of its end, as on a node that is cut off.
 async fn may_be_running(client: &Client, watched: &WatchedService) -> anyhow::Result<bool> {
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         services: vec![watched.id.to_string()],
         ..Default::default()
     };
@@ -98,7 +98,7 @@ pub(super) async fn complete(
         tokio::time::sleep(policy.delay).await;
 
         turn.confirm().await?;
-        let request = v1::GetRequest {
+        let request = wire::GetRequest {
             reference: watched.id.to_string(),
             read: None,
         };

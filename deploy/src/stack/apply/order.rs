@@ -9,7 +9,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_proto::image::familiar;
 use skep_proto::rollout::RequestKind;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::cluster::{self, ApplyMode};
 use super::digests::{Digests, unresolved_name};
@@ -237,7 +237,7 @@ pub(super) async fn outdated_images<'a>(
     images: ImageOptions<'_>,
     digests: &mut Digests,
     with_changed: bool,
-) -> anyhow::Result<Vec<(&'a ExistingService, v1::UpdateServiceAnswer)>> {
+) -> anyhow::Result<Vec<(&'a ExistingService, wire::UpdateServiceAnswer)>> {
     // The first service with each tag goes ahead, and the others reuse its digest.
     let (mut names, mut first, mut others) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (index, step) in plan.services.iter().enumerate() {
@@ -274,7 +274,7 @@ pub(super) async fn outdated_images<'a>(
     Ok(outdated.into_values().collect())
 }
 
-fn resolved_spec(response: &v1::UpdateServiceAnswer) -> Option<ServiceSpec> {
+fn resolved_spec(response: &wire::UpdateServiceAnswer) -> Option<ServiceSpec> {
     ServiceSpec::try_from(response.spec.clone()?).ok()
 }
 
@@ -310,7 +310,7 @@ impl<'a> Refresh<'a> {
         images: ImageOptions<'_>,
         digests: &Digests,
         run: ApplyMode,
-    ) -> anyhow::Result<Option<v1::UpdateServiceAnswer>> {
+    ) -> anyhow::Result<Option<wire::UpdateServiceAnswer>> {
         let mut spec = self.spec.clone();
         digests.pin(&mut spec);
         let origin = origin::of(images, &spec)?;

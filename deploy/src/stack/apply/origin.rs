@@ -2,7 +2,7 @@
 
 use skep_proto::image::RegistryAuth;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::stack::plan::Step;
 
@@ -33,7 +33,7 @@ pub struct ImageOptions<'a> {
 #[derive(Clone, Debug, Default)]
 pub struct Origin {
     /// The login for its registry.
-    pub auth: Option<v1::RegistryAuth>,
+    pub auth: Option<wire::RegistryAuth>,
     /// Whether each node resolves the tag itself.
     pub no_resolve_image: bool,
 }
@@ -49,7 +49,7 @@ pub fn of(images: ImageOptions<'_>, spec: &ServiceSpec) -> anyhow::Result<Origin
         None => None,
     };
     Ok(Origin {
-        auth: auth.as_ref().map(v1::RegistryAuth::from),
+        auth: auth.as_ref().map(wire::RegistryAuth::from),
         no_resolve_image: images.resolve == ResolveImage::Never,
     })
 }

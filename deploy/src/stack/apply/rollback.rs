@@ -4,8 +4,7 @@ use std::time::Instant;
 
 use futures_util::future::BoxFuture;
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::call::rejected;
 use super::deploy::result_of_failure;
@@ -21,11 +20,12 @@ pub fn roll_back<'a>(
     reason: &'a str,
     deadline: Option<Instant>,
 ) -> BoxFuture<'a, RolloutResult> {
-    let request = message!(v2::BeginReleaseRequest {
+    let request = wire::BeginReleaseRequest {
         stack: stack.to_owned(),
         why: reason.to_owned(),
         rollback_to: Some(to.unwrap_or(0)),
-    });
+        ..Default::default()
+    };
     Box::pin(async move {
         run(session, request, deadline)
             .await
@@ -35,7 +35,7 @@ pub fn roll_back<'a>(
 
 async fn run(
     session: Session<'_>,
-    request: v2::BeginReleaseRequest,
+    request: wire::BeginReleaseRequest,
     deadline: Option<Instant>,
 ) -> anyhow::Result<RolloutResult> {
     let begun = session

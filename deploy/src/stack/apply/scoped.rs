@@ -2,7 +2,7 @@
 
 use skep_client::rpc;
 use skep_proto::level::ClusterFeature;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::call::rejected;
 use super::cluster::{self, ApplyMode};
@@ -29,7 +29,7 @@ pub async fn compared(
     }
     // An older manager would refuse a deploy token the settings of a migration.
     if let Some(name) = plan.migrations.first() {
-        let request = v1::GetRequest {
+        let request = wire::GetRequest {
             reference: name.clone(),
             read: None,
         };

@@ -5,7 +5,7 @@ use skep_client::rpc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::ids::ServiceId;
 use skep_proto::level::Feature;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::call::rejected;
 use crate::client::{Client, require_cluster_feature};
@@ -16,8 +16,8 @@ use crate::stack::plan::FileStep;
 pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
     let mut found = Vec::new();
     for kind in FileKind::ALL {
-        let message = v1::ListFilesRequest {
-            kind: v1::FileKind::from(kind).into(),
+        let message = wire::ListFilesRequest {
+            kind: wire::FileKind::from(kind).into(),
             stale: false,
         };
         let response = client
@@ -48,8 +48,8 @@ pub async fn create(
     if spec.template {
         require_cluster_feature(client, Feature::Templates).await?;
     }
-    let message = v1::CreateFileRequest {
-        kind: v1::FileKind::from(kind).into(),
+    let message = wire::CreateFileRequest {
+        kind: wire::FileKind::from(kind).into(),
         spec: Some((&spec).into()),
         content: wanted.content.clone().unwrap_or_default(),
         ..Default::default()
@@ -106,13 +106,13 @@ async fn rotate(
     step: &FileStep,
     changing: &[ServiceId],
     run: DryRun,
-) -> anyhow::Result<v1::RotateFileAnswer> {
-    let message = v1::RotateFileRequest {
-        kind: v1::FileKind::from(step.kind).into(),
+) -> anyhow::Result<wire::RotateFileAnswer> {
+    let message = wire::RotateFileRequest {
+        kind: wire::FileKind::from(step.kind).into(),
         reference: step.wanted.name.clone(),
         content: step.wanted.content.clone().unwrap_or_default(),
         rotation: Some(Rotation::Rolling.into()),
-        labels: Some(v1::FileLabels {
+        labels: Some(wire::FileLabels {
             labels: step.wanted.labels.clone(),
         }),
         only_try: run == DryRun::Only,
@@ -128,8 +128,8 @@ async fn rotate(
 
 /// Removes a secret or config.
 pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
-    let message = v1::RemoveFileRequest {
-        kind: v1::FileKind::from(id.kind()).into(),
+    let message = wire::RemoveFileRequest {
+        kind: wire::FileKind::from(id.kind()).into(),
         reference: id.to_string(),
         ..Default::default()
     };

@@ -6,9 +6,8 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
 use skep_client::{Code, RpcError, rpc};
-use skep_proto::message;
-use skep_proto::wire::v2::{ReleasePhase, ReleaseStep};
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
+use skep_proto::wire::{ReleasePhase, ReleaseStep};
 
 use super::call::{rejected, result_of_call};
 use super::deploy::{DeployOptions, result_of_failure};
@@ -25,7 +24,6 @@ const DATA_NOTE: &str =
 
 /// What the history records about a deploy, and what a failure does.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ReleaseOptions {
     /// Roll all services back if one fails.
     pub atomic: bool,
@@ -52,9 +50,10 @@ pub(super) async fn settled_release(
     session: Session<'_>,
     stack: &str,
 ) -> anyhow::Result<Option<u64>> {
-    let request = message!(v2::ListReleasesRequest {
-        stack: stack.to_owned()
-    });
+    let request = wire::ListReleasesRequest {
+        stack: stack.to_owned(),
+        ..Default::default()
+    };
     let history = match session
         .client
         .api()
@@ -127,21 +126,20 @@ impl<'a> Turn<'a> {
         release: &ReleaseOptions,
     ) -> anyhow::Result<Self> {
         let migrations = desired.migrations();
-        let members = desired.services.iter().map(|service| {
-            message!(v2::ReleaseMember {
-                name: service.spec.name.clone(),
-                depends_on: service
-                    .after
-                    .iter()
-                    .map(|needed| needed.service.clone())
-                    .collect(),
-                is_migration: migrations.contains(&service.spec.name),
-            })
+        let members = desired.services.iter().map(|service| wire::ReleaseMember {
+            name: service.spec.name.clone(),
+            depends_on: service
+                .after
+                .iter()
+                .map(|needed| needed.service.clone())
+                .collect(),
+            is_migration: migrations.contains(&service.spec.name),
+            ..Default::default()
         });
         let timeout = options
             .deadline
             .map(|end| end.saturating_duration_since(Instant::now()));
-        let request = message!(v2::BeginReleaseRequest {
+        let request = wire::BeginReleaseRequest {
             stack: desired.stack.clone(),
             why: release.reason.clone(),
             commit: release.commit.clone(),
@@ -149,7 +147,8 @@ impl<'a> Turn<'a> {
             atomic: release.atomic,
             prune: options.prune,
             timeout_ms: timeout.map(wire::millis),
-        });
+            ..Default::default()
+        };
 
         let mut turn = Self::unrecorded(session, &desired.stack, options.deadline);
         match session
@@ -179,14 +178,15 @@ impl<'a> Turn<'a> {
         step: ReleaseStep,
         error: &str,
         wait_while: ReleasePhase,
-    ) -> Result<v2::Release, RpcError> {
-        let request = message!(v2::AdvanceReleaseRequest {
+    ) -> Result<wire::Release, RpcError> {
+        let request = wire::AdvanceReleaseRequest {
             stack: self.stack.clone(),
             release: self.id.clone().unwrap_or_default(),
             step: step.into(),
             error: error.chars().take(SUMMARY_LENGTH).collect(),
             wait_while: wait_while.into(),
-        });
+            ..Default::default()
+        };
         self.session
             .client
             .api()
@@ -195,7 +195,7 @@ impl<'a> Turn<'a> {
     }
 
     /// Waits a little for the end of a phase, and says what the release waits for unless that is `shown`.
-    async fn poll(&self, phase: ReleasePhase, shown: &mut String) -> anyhow::Result<v2::Release> {
+    async fn poll(&self, phase: ReleasePhase, shown: &mut String) -> anyhow::Result<wire::Release> {
         let release = self
             .advance(ReleaseStep::Unspecified, "", phase)
             .await
@@ -213,7 +213,7 @@ impl<'a> Turn<'a> {
         self.deadline.is_some_and(|end| Instant::now() >= end)
     }
 
-    pub(super) async fn wait_in_queue(&self) -> anyhow::Result<v2::Release> {
+    pub(super) async fn wait_in_queue(&self) -> anyhow::Result<wire::Release> {
         let mut shown = String::new();
         loop {
             let release = self.poll(ReleasePhase::Queued, &mut shown).await?;
@@ -336,7 +336,7 @@ impl<'a> Turn<'a> {
     /// Follows a release that the managers have taken over. `unchanged` is the result if it has changed nothing.
     pub(super) async fn verdict(
         &self,
-        mut release: v2::Release,
+        mut release: wire::Release,
         unchanged: RolloutResult,
     ) -> anyhow::Result<RolloutResult> {
         let mut shown = String::new();

@@ -56,7 +56,6 @@ pub struct ServiceBuild {
 }
 
 /// A [`ServiceBuild`] with its `additional_contexts`.
-#[non_exhaustive]
 pub struct StackBuild {
     /// The other keys.
     pub service: ServiceBuild,
@@ -83,7 +82,6 @@ impl StackBuild {
 
 /// What a name in a Dockerfile stands for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum BuildContext {
     /// An image, which may be that of another service.
     Image(String),
@@ -158,7 +156,6 @@ pub fn load_builds(
 }
 
 /// A project whose images are not built.
-#[non_exhaustive]
 pub struct Preview {
     /// As [`load_with_builds`] returns it.
     pub project: Project,

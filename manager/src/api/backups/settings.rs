@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::backup::{self, Retention};
 use skep_proto::file::{Content, File, FileId, FileKind, FileSpec};
 use skep_proto::option::Schedule;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tonic::Status;
 
 use crate::api::Control;
@@ -49,10 +49,10 @@ fn check(settings: &Settings) -> Result<(), String> {
 impl Control {
     pub(super) async fn configure_repository(
         &self,
-        message: v2::ConfigureBackupsRequest,
-    ) -> Result<v2::ConfigureBackupsResponse, Status> {
+        message: wire::ConfigureBackupsRequest,
+    ) -> Result<wire::ConfigureBackupsResponse, Status> {
         let state = self.read_backups().await?;
-        let mut response = v2::ConfigureBackupsResponse::default();
+        let mut response = wire::ConfigureBackupsResponse::default();
         if message.disable {
             self.change_backups(&message.request, &|_| Ok(vec![Edit::Settings(None).into()]))
                 .await?;
@@ -69,7 +69,7 @@ impl Control {
         let mut settings = state.backup_settings().cloned();
         if let Some(changes) = message
             .settings
-            .filter(|changes| *changes != v2::BackupSettings::default())
+            .filter(|changes| *changes != wire::BackupSettings::default())
         {
             let new = read_settings(changes, settings.unwrap_or_default());
             self.check_backup_settings(&state, &new)?;
@@ -131,7 +131,7 @@ impl Control {
         &self,
         state: &State,
         request: &[u8],
-        given: v2::BackupRepository,
+        given: wire::BackupRepository,
     ) -> Result<(), Status> {
         let request = super::request_id(request)?;
         if state.answered(request).is_some() {

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_proto::ids::NodeId;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::node_proxy_client::NodeProxyClient;
+use skep_proto::wire;
+use skep_proto::wire::node_proxy_client::NodeProxyClient;
 use tonic::{Code, Status};
 
 use crate::routes;
@@ -19,8 +19,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn read(
     state: &State,
     channels: &NodeChannels,
-    request: v2::ReadAccessLogsRequest,
-) -> Result<v2::ReadAccessLogsResponse, Status> {
+    request: wire::ReadAccessLogsRequest,
+) -> Result<wire::ReadAccessLogsResponse, Status> {
     if !state.route_settings().logs_requests() {
         return Err(Status::failed_precondition(
             "the access log is off; turn it on with: skep route config --access-log on",
@@ -39,7 +39,7 @@ pub(super) async fn read(
         ));
     }
 
-    let mut response = v2::ReadAccessLogsResponse::default();
+    let mut response = wire::ReadAccessLogsResponse::default();
     for (node, result) in nodes.iter().zip(join_all(calls).await) {
         let name = &node.description.hostname;
         let why = match result {
@@ -73,8 +73,8 @@ pub(super) async fn read(
 async fn call(
     channels: &NodeChannels,
     node: NodeId,
-    query: v2::AccessLogQuery,
-) -> Result<v2::AccessLogPage, Status> {
+    query: wire::AccessLogQuery,
+) -> Result<wire::AccessLogPage, Status> {
     let mut client = NodeProxyClient::new(channels.open(node).await?);
     Ok(client.read_access_log(query).await?.into_inner())
 }

@@ -3,22 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::message;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2::CopyStatus;
-use skep_proto::wire::{WireId, v2};
+use skep_proto::wire::CopyStatus;
+use skep_proto::wire::{self, WireId};
 
 use crate::plan::volumes;
 use crate::state::volumes::{Binding, Presence, Volume};
 use crate::state::{State, VolumeUser};
 
 /// Returns what a leader tells a node about its copies before a prune.
-pub fn own_copies(state: &State, node: NodeId) -> Vec<v2::VolumeCopy> {
+pub fn own_copies(state: &State, node: NodeId) -> Vec<wire::VolumeCopy> {
     copies(state, "", Some(node)).copies
 }
 
 /// Lists the copies of one volume, or of all if `name` is empty, on one node or on all.
-pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> v2::ListCopiesResponse {
+pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::ListCopiesResponse {
     let is_asked = |it: &str| name.is_empty() || it == name;
     let mut copies = Vec::new();
     for (name, record) in state.all_volumes().filter(|it| is_asked(it.0)) {
@@ -59,18 +58,20 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> v2::Lis
     let waiting = waiting.into_iter().map(|(task, volume, reason)| {
         let service = state.service(task.service).map_or("", |it| &it.spec.name);
         let name = VolumeUser::new(service, task.slot).to_string();
-        message!(v2::WaitingTask {
+        wire::WaitingTask {
             name,
             volume,
-            reason
-        })
+            reason,
+            ..Default::default()
+        }
     });
     let on_loss = state.volume_settings().and_then(|it| it.on_loss);
-    message!(v2::ListCopiesResponse {
+    wire::ListCopiesResponse {
         copies,
         waiting: waiting.collect(),
-        on_loss: v2::VolumeLoss::from(on_loss).into(),
-    })
+        on_loss: wire::VolumeLoss::from(on_loss).into(),
+        ..Default::default()
+    }
 }
 
 fn copy(
@@ -78,7 +79,7 @@ fn copy(
     (name, record): (&str, &Volume),
     node: NodeId,
     users: &BTreeSet<&VolumeUser>,
-) -> v2::VolumeCopy {
+) -> wire::VolumeCopy {
     let copy = record.copies.get(&node);
     let is_bound = record.users_on(node).next().is_some();
     let status = match copy {
@@ -100,13 +101,12 @@ fn copy(
     let mut bindings = record.users_on(node);
     let fallback =
         fallback || bindings.any(|(_, binding)| may_be_newer_than_backup(state, binding));
-    let users = users.iter().map(|user| {
-        message!(v2::VolumeUser {
-            name: user.to_string(),
-            on_loss: v2::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
-        })
+    let users = users.iter().map(|user| wire::VolumeUser {
+        name: user.to_string(),
+        on_loss: wire::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
+        ..Default::default()
     });
-    message!(v2::VolumeCopy {
+    wire::VolumeCopy {
         name: name.to_owned(),
         node: state.host(node),
         node_id: node.to_bytes(),
@@ -116,7 +116,8 @@ fn copy(
         in_use: record.mounts_on(node).next().is_some(),
         node_down: state.is_down(node),
         fallback,
-    })
+        ..Default::default()
+    }
 }
 
 /// Whether a slot may have written to a copy with a spec that a restore of the managers has lost: its service, its

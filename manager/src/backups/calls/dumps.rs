@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use skep_proto::ids::{RequestId, TaskId};
-use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::task::{Slot, TaskState};
-use skep_proto::wire::{WireId, v2};
+use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
 
 use super::{BackupCalls, node_restore, outdated};
@@ -25,7 +24,7 @@ pub(crate) fn command(
     state: &State,
     name: &str,
     part: &Part,
-) -> Result<Option<v2::TaskCommand>, Status> {
+) -> Result<Option<wire::TaskCommand>, Status> {
     let Some((service, node)) = state.service_named(name).zip(part.node) else {
         return Ok(None);
     };
@@ -59,10 +58,11 @@ pub(crate) fn command(
         .iter()
         .find(|task| task.node == Some(node) && task.status.state == TaskState::Running)
     {
-        Some(task) => Ok(Some(message!(v2::TaskCommand {
+        Some(task) => Ok(Some(wire::TaskCommand {
             task: task.id.to_bytes(),
-            command: command.to_owned()
-        }))),
+            command: command.to_owned(),
+            ..Default::default()
+        })),
         None if live.is_empty() => Err(Status::failed_precondition(reason)),
         None => Err(Status::aborted(reason)),
     }
@@ -93,19 +93,21 @@ impl BackupCalls {
         }
 
         let mut session = self.transfer_session(&state, Some(node), false).await?;
-        let request = message!(v2::LoadDumpRequest {
+        let request = wire::LoadDumpRequest {
             repository: session.repository,
             restore: Some(message),
             snapshot: restore.backup.clone(),
-            load: Some(message!(v2::TaskCommand {
+            load: Some(wire::TaskCommand {
                 task: task.to_bytes(),
-                command: command.to_owned()
-            })),
+                command: command.to_owned(),
+                ..Default::default()
+            }),
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
             tolerance,
-        });
+            ..Default::default()
+        };
         drop(state);
 
         match session.client.load_dump(request).await {

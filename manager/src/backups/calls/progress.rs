@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use skep_proto::ids::NodeId;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tonic::Code;
 
 use super::{BackupCalls, MAX_NAMED};
@@ -19,9 +18,10 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 impl BackupCalls {
     /// Returns `None` if the node does not respond.
     pub(super) async fn activity(&self, node: NodeId, service: Option<&str>) -> Option<String> {
-        let request = message!(v2::GetBackupProgressRequest {
-            service: service.map(str::to_owned)
-        });
+        let request = wire::GetBackupProgressRequest {
+            service: service.map(str::to_owned),
+            ..Default::default()
+        };
         let call = async { self.client(node).await?.get_backup_progress(request).await };
         match tokio::time::timeout(TIMEOUT, call).await.ok()? {
             Ok(response) => Some(response.into_inner().progress),

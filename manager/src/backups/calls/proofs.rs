@@ -3,8 +3,7 @@
 use std::sync::Arc;
 
 use skep_proto::ids::RequestId;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tonic::{Code, Status};
 
 use super::{BackupCalls, outdated};
@@ -18,11 +17,12 @@ impl BackupCalls {
         let mut session = self.transfer_session(&state, None, is_retry).await?;
         let check = state.backup_check().ok_or_else(outdated)?;
         let parts = check::parts(check);
-        let request = message!(v2::CheckRepositoryRequest {
+        let request = wire::CheckRepositoryRequest {
             repository: session.repository,
             part: check.passes % parts + 1,
-            parts
-        });
+            parts,
+            ..Default::default()
+        };
         drop(state);
 
         match session.client.check_repository(request).await {

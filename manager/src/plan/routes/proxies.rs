@@ -33,7 +33,6 @@ pub(crate) const LISTEN_ADVICE: &str = "the program must listen there on all add
 
 /// The last report of a node's proxy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct ProxyReport {
     /// It has no backend that the state at this log index lacks.
     pub index: u64,
@@ -87,7 +86,6 @@ pub(crate) struct RouteFailure {
 
 /// The reports that this leader has had.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ProxyReports {
     /// By node.
     pub nodes: BTreeMap<NodeId, Arc<ProxyReport>>,

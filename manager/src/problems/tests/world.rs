@@ -7,12 +7,12 @@ use std::time::Duration;
 use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
 use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{ClusterId, NodeId, ServiceId};
+use skep_proto::level;
 use skep_proto::node::{Node, NodeState, NodeStatus};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
 use skep_proto::task::{OUT_OF_MEMORY, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::{level, message};
 
 use crate::builders;
 use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
@@ -188,7 +188,15 @@ impl World {
         let version = self.state.encryption().version;
         let nodes = self.state.nodes();
         nodes
-            .map(|node| (node.id, message!(EncryptionReport { version })))
+            .map(|node| {
+                (
+                    node.id,
+                    EncryptionReport {
+                        version,
+                        ..Default::default()
+                    },
+                )
+            })
             .collect()
     }
 

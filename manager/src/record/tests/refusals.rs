@@ -4,13 +4,13 @@ use super::*;
 
 #[test]
 fn a_change_of_a_later_release_is_not_skipped() {
-    let record = v1::Record {
+    let record = wire::Record {
         version: crate::record::VERSION,
-        content: Some(v1::record::Content::Entry(v1::Entry {
-            answer: Some(v1::Answer {
-                answer: Some(v1::answer::Answer::Done(v1::Done {})),
+        content: Some(wire::record::Content::Entry(wire::Entry {
+            answer: Some(wire::Answer {
+                answer: Some(wire::answer::Answer::Done(wire::Done {})),
             }),
-            changes: vec![v1::Change { change: None }],
+            changes: vec![wire::Change { change: None }],
             ..v1::Entry::default()
         })),
     };
@@ -21,7 +21,7 @@ fn a_change_of_a_later_release_is_not_skipped() {
 
 #[test]
 fn another_version_or_kind_or_damage_is_refused() {
-    let later = v1::Record {
+    let later = wire::Record {
         version: 2,
         content: None,
     };

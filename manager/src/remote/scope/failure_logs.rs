@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_proto::limits::REFERENCE;
 use skep_proto::service::{Revision, Service, UpdateState};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Bearer;
@@ -43,7 +43,7 @@ impl Bearer<'_> {
     }
 
     /// Narrows a request down to the last lines of failed tasks.
-    pub(super) fn logs(&self, message: v1::LogsRequest) -> Result<v1::LogsRequest, Status> {
+    pub(super) fn logs(&self, message: wire::LogsRequest) -> Result<wire::LogsRequest, Status> {
         if !self.reads_failure_logs() {
             return Err(self.refused(
                 "may not do \"logs\"; a deploy token reads the output of failed tasks if it is created with \
@@ -59,11 +59,11 @@ impl Bearer<'_> {
         }
 
         let tail = message.range.and_then(|range| range.tail);
-        let range = v1::LogRange {
+        let range = wire::LogRange {
             tail: Some(tail.map_or(MAX_LINES, |tail| tail.min(MAX_LINES))),
             ..v1::LogRange::default()
         };
-        Ok(v1::LogsRequest {
+        Ok(wire::LogsRequest {
             references,
             range: Some(range),
             tasks: true,

@@ -3,7 +3,7 @@
 use skep_proto::service::Service;
 use skep_proto::spec::{RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tonic::Status;
 
 use super::Bearer;
@@ -11,16 +11,16 @@ use super::Bearer;
 impl Bearer<'_> {
     pub(super) fn list_releases(
         &self,
-        message: v2::ListReleasesRequest,
-    ) -> Result<v2::ListReleasesRequest, Status> {
+        message: wire::ListReleasesRequest,
+    ) -> Result<wire::ListReleasesRequest, Status> {
         self.check_stack(&message.stack)?;
         Ok(message)
     }
 
     pub(super) fn begin_release(
         &self,
-        message: v2::BeginReleaseRequest,
-    ) -> Result<v2::BeginReleaseRequest, Status> {
+        message: wire::BeginReleaseRequest,
+    ) -> Result<wire::BeginReleaseRequest, Status> {
         self.check_stack(&message.stack)?;
         if message.atomic || message.rollback_to.is_some() {
             return Err(self.refused("may not roll back a whole stack; create a token that may with: skep token create --stack"));

@@ -146,21 +146,21 @@ fn bounds() -> DeployScope {
     }
 }
 
-fn update_of(change: impl FnOnce(&mut ServiceSpec)) -> v1::UpdateServiceRequest {
+fn update_of(change: impl FnOnce(&mut ServiceSpec)) -> wire::UpdateServiceRequest {
     let mut spec = spec("web", "r.io/web:2");
     change(&mut spec);
-    v1::UpdateServiceRequest {
+    wire::UpdateServiceRequest {
         request: RequestId::new(5).to_bytes(),
         reference: "web".into(),
-        spec: Some(v1::ServiceSpec::from(&spec)),
+        spec: Some(wire::ServiceSpec::from(&spec)),
         ..Default::default()
     }
 }
 
 fn updated_by(
     bounds: &DeployScope,
-    message: v1::UpdateServiceRequest,
-) -> Result<v1::UpdateServiceRequest, String> {
+    message: wire::UpdateServiceRequest,
+) -> Result<wire::UpdateServiceRequest, String> {
     let state = state();
     let bearer = Bearer {
         name: "ci",
@@ -171,7 +171,7 @@ fn updated_by(
     response.map_err(|status| status.message().to_owned())
 }
 
-fn updated(message: v1::UpdateServiceRequest) -> Result<v1::UpdateServiceRequest, String> {
+fn updated(message: wire::UpdateServiceRequest) -> Result<wire::UpdateServiceRequest, String> {
     updated_by(&bounds(), message)
 }
 
@@ -314,7 +314,7 @@ fn a_service_keeps_its_login_and_a_stale_revision_is_refused() {
     let refused = updated(sent.clone()).expect_err("refused");
     assert!(refused.contains("--with-registry-auth"), "{refused}");
     sent.registry_auth = None;
-    sent.registry_auth_from = v1::RegistryAuthFrom::PreviousSpec.into();
+    sent.registry_auth_from = wire::RegistryAuthFrom::PreviousSpec.into();
     let refused = updated(sent).expect_err("refused");
     assert!(refused.contains("--with-registry-auth"), "{refused}");
     let mut old = update_of(|it| image(it, "r.io/web:7"));
@@ -345,7 +345,7 @@ fn a_rollback_stays_within_the_token_scope() {
         state: &state,
     };
     let back = |to| {
-        bearer.rollback_service(v1::RollbackServiceRequest {
+        bearer.rollback_service(wire::RollbackServiceRequest {
             request: RequestId::new(5).to_bytes(),
             reference: "web".into(),
             to,
@@ -373,7 +373,7 @@ fn out_of_scope_services_and_tasks_are_hidden() {
     };
     let get = |reference: &str| {
         let reference = reference.to_owned();
-        bearer.get_service(v1::GetRequest {
+        bearer.get_service(wire::GetRequest {
             reference,
             read: None,
         })
@@ -402,7 +402,7 @@ fn out_of_scope_services_and_tasks_are_hidden() {
     assert_eq!(missing.code(), tonic::Code::NotFound);
 
     let list = |services: &[&str]| {
-        bearer.list_tasks(v1::ListTasksRequest {
+        bearer.list_tasks(wire::ListTasksRequest {
             services: services.iter().map(ToString::to_string).collect(),
             ..Default::default()
         })
@@ -411,7 +411,7 @@ fn out_of_scope_services_and_tasks_are_hidden() {
     assert!(list(&[]).is_err() && list(&["web", "db"]).is_err());
 
     let task = |id: u128| {
-        bearer.get_task(v1::GetRequest {
+        bearer.get_task(wire::GetRequest {
             reference: TaskId::new(id).to_string(),
             read: None,
         })
@@ -426,7 +426,7 @@ fn out_of_scope_services_and_tasks_are_hidden() {
     }
     let watch = |reference: &str| {
         let reference = reference.to_owned();
-        bearer.watch_service(v1::WatchServiceRequest {
+        bearer.watch_service(wire::WatchServiceRequest {
             reference,
             rollout: None,
         })
@@ -445,7 +445,7 @@ async fn a_request_is_read_completely_or_refused() {
         bounds: &bounds,
         state: &state,
     };
-    let get = v1::GetRequest {
+    let get = wire::GetRequest {
         reference: "web".into(),
         read: None,
     };
@@ -463,7 +463,7 @@ async fn a_request_is_read_completely_or_refused() {
         .await
         .expect("a body")
         .to_bytes();
-    let read: v1::GetRequest = message(&bytes).expect("a message");
+    let read: wire::GetRequest = message(&bytes).expect("a message");
     assert_eq!(read.reference, WEB.to_string());
 
     let twice = [&whole[..], &whole].concat();

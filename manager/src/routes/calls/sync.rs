@@ -5,9 +5,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::message;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::node_proxy_client::NodeProxyClient;
+use skep_proto::wire;
+use skep_proto::wire::node_proxy_client::NodeProxyClient;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tonic::transport::Channel;
@@ -211,13 +210,14 @@ impl RouteCalls {
             }),
         };
         let table = desired.table_of(node);
-        let request = message!(v2::SyncProxyRequest {
+        let request = wire::SyncProxyRequest {
             node: node.to_string(),
             incarnation: desired.incarnation,
             index: desired.index,
             table: table.map(|it| it.since(&link.sent)),
             sampled: desired.sampled.clone(),
-        });
+            ..Default::default()
+        };
         // After any failure, the next call has the whole table.
         let status = link.client.sync_proxy(request).await?.into_inner();
         link.sent = table.cloned().unwrap_or_default();
@@ -260,7 +260,7 @@ fn task_ids(texts: &[String]) -> BTreeSet<TaskId> {
 }
 
 /// Returns `None` for the sample of an older proxy.
-fn task_report(sample: &v2::ResponseSample) -> Option<TaskReport> {
+fn task_report(sample: &wire::ResponseSample) -> Option<TaskReport> {
     let time = Duration::from_millis(sample.port_ms?);
     let ports = match u16::try_from(sample.closed_port).ok()? {
         0 => Ports::Open(time),

@@ -5,12 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
 use skep_proto::level::ClusterFeature;
-use skep_proto::message;
 use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::route::{DEFAULT_CERTIFICATE, ErrorPage, Route};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use crate::plan::routes::Dependency;
 use crate::routes::{self, Backend, Backends, Served, Settings, pem};
@@ -19,8 +18,8 @@ use crate::state::State;
 #[derive(PartialEq, Default)]
 pub(super) struct Table {
     /// What each change repeats.
-    pub head: v2::ProxyTable,
-    routes: BTreeMap<String, v2::ProxyRoute>,
+    pub head: wire::ProxyTable,
+    routes: BTreeMap<String, wire::ProxyRoute>,
     certificates: BTreeMap<String, Content>,
 }
 
@@ -78,7 +77,7 @@ impl Table {
                 .entry(service.id)
                 .or_insert_with(|| Tasks::of(state, service));
             let users = route.auth.as_ref().and_then(|it| state.secret_named(it));
-            let entry = message!(v2::ProxyRoute {
+            let entry = wire::ProxyRoute {
                 route: text,
                 auth_backends: auth_backends.unwrap_or_default(),
                 page_backends: page_backends.unwrap_or_default(),
@@ -87,7 +86,8 @@ impl Table {
                 backends: tasks.of_route(route),
                 users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
                 expects_backends: tasks.expects_backends,
-            });
+                ..Default::default()
+            };
             self.routes.insert(route.url(), entry);
             if let Some(issued) = route
                 .tls
@@ -99,17 +99,16 @@ impl Table {
             }
         }
         for route in &served.blocked {
-            let without_tasks = || {
-                message!(v2::ProxyRoute {
-                    route: route.to_string()
-                })
+            let without_tasks = || wire::ProxyRoute {
+                route: route.to_string(),
+                ..Default::default()
             };
             self.routes.entry(route.url()).or_insert_with(without_tasks);
         }
     }
 
     /// The message for a proxy that has `old`.
-    pub fn since(&self, old: &Self) -> v2::ProxyTable {
+    pub fn since(&self, old: &Self) -> wire::ProxyTable {
         let mut change = self.head.clone();
         change.base = old.head.version;
         if change.base != change.version {
@@ -126,7 +125,7 @@ impl Table {
 
 /// Returns the whole table that the proxies get for a state.
 #[cfg(feature = "testing")]
-pub fn proxy_table(state: &State) -> v2::ProxyTable {
+pub fn proxy_table(state: &State) -> wire::ProxyTable {
     let mut table = Table::new(state, BTreeMap::new()).unwrap_or_default();
     table.head.version = 1;
     table.since(&Table::default())
@@ -138,8 +137,8 @@ fn without_page(route: &Route) -> String {
     route.to_string()
 }
 
-fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> v2::ProxyTable {
-    message!(v2::ProxyTable {
+fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> wire::ProxyTable {
+    wire::ProxyTable {
         http_port: settings.ports[0].into(),
         https_port: settings.ports[1].into(),
         trusted_proxies: settings.trusted.iter().map(ToString::to_string).collect(),
@@ -150,16 +149,16 @@ fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> v2::ProxyT
             .map(ToString::to_string)
             .collect(),
         health_path: settings.health_path().unwrap_or_default().to_owned(),
-        access_log: settings.logs_requests().then(|| {
-            message!(v2::AccessLogSettings {
-                driver: settings
-                    .log_driver()
-                    .map(|driver| driver.name)
-                    .unwrap_or_default(),
-                options: settings.log_options.clone(),
-            })
+        access_log: settings.logs_requests().then(|| wire::AccessLogSettings {
+            driver: settings
+                .log_driver()
+                .map(|driver| driver.name)
+                .unwrap_or_default(),
+            options: settings.log_options.clone(),
+            ..Default::default()
         }),
-    })
+        ..Default::default()
+    }
 }
 
 /// What the routes of a service share.
@@ -185,25 +184,26 @@ impl Tasks {
         }
     }
 
-    fn of_route(&self, route: &Route) -> Vec<v2::ProxyBackend> {
+    fn of_route(&self, route: &Route) -> Vec<wire::ProxyBackend> {
         self.written(self.backends.of_route(route))
     }
 
-    fn on_port(&self, port: u16) -> Vec<v2::ProxyBackend> {
+    fn on_port(&self, port: u16) -> Vec<wire::ProxyBackend> {
         self.written(self.backends.on_port(port))
     }
 
-    fn written(&self, backends: impl Iterator<Item = Backend>) -> Vec<v2::ProxyBackend> {
+    fn written(&self, backends: impl Iterator<Item = Backend>) -> Vec<wire::ProxyBackend> {
         let backends = backends.map(|backend| {
             let is_on_trial = self.on_trial.contains(&backend.task) && !backend.is_fallback;
-            message!(v2::ProxyBackend {
+            wire::ProxyBackend {
                 task: backend.task.to_string(),
                 address: backend.address.to_string(),
                 h2c: backend.h2c,
                 strip: Some(backend.strip),
                 trial_requests: if is_on_trial { self.min_requests } else { 0 },
                 is_fallback: backend.is_fallback,
-            })
+                ..Default::default()
+            }
         });
         backends.collect()
     }

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use skep_proto::message;
 use skep_proto::task::PAUSED;
 
 use super::*;
@@ -39,7 +38,10 @@ fn a_problem_follows_the_condition_of_a_task_and_not_its_message() {
         let task = running.id;
         let mut status = running.status.clone();
         status.message = text.to_owned();
-        let condition = message!(TaskCondition { is_paused });
+        let condition = TaskCondition {
+            is_paused,
+            ..Default::default()
+        };
         let operation = world.state.store_task_condition(task, &status, condition);
 
         let restored = commit(&mut world, Change::Observed { task, status }, operation);

@@ -15,7 +15,6 @@ pub(crate) type DnsNames = OrdSet<(String, ServiceId)>;
 
 /// The bindings of one service's routes.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct Bindings {
     /// The log index of their last change.
     pub(crate) version: u64,

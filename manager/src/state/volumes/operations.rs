@@ -10,7 +10,6 @@ use crate::state::{ApplyError, State};
 
 /// A change to the records of volumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum VolumeOperation {
     /// Starts the records from the nodes' volume lists and the tasks, with this cluster setting. Only the first counts.
     Enable(Option<VolumeLoss>),
@@ -82,7 +81,6 @@ pub enum VolumeOperation {
 
 /// What a node says about one copy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
 pub struct CopyReport {
     /// The volume.
     pub name: String,

@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use skep_proto::ids::NodeId;
-use skep_proto::message;
 use skep_proto::node::Node;
 use skep_proto::volume_move::VolumeMove;
-use skep_proto::wire::v1::VolumeStep;
-use skep_proto::wire::v1::volume_transfer_client::VolumeTransferClient;
-use skep_proto::wire::v2::node_volumes_client::NodeVolumesClient;
-use skep_proto::wire::{WireId, v1, v2};
+use skep_proto::wire::VolumeStep;
+use skep_proto::wire::node_volumes_client::NodeVolumesClient;
+use skep_proto::wire::volume_transfer_client::VolumeTransferClient;
+use skep_proto::wire::{self, WireId};
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
@@ -34,10 +33,10 @@ const SLOWEST_READ: u64 = 10 << 20;
 
 /// The progress of the running transfers, by move. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, v1::VolumeProgress>>>);
+pub(crate) struct Transfers(Arc<Mutex<BTreeMap<u64, wire::VolumeProgress>>>);
 
 impl Transfers {
-    pub(crate) fn get(&self, id: u64) -> Option<v1::VolumeProgress> {
+    pub(crate) fn get(&self, id: u64) -> Option<wire::VolumeProgress> {
         self.0.lock().get(&id).cloned()
     }
 }
@@ -128,12 +127,13 @@ impl MoveCalls {
             let last_move = timeout(STEP_TIMEOUT, self.last_move(record.from, name))
                 .await
                 .map_err(|_| no_response())??;
-            let message = message!(v2::ReuseCopyRequest {
+            let message = wire::ReuseCopyRequest {
                 name: name.clone(),
                 left_by,
                 same_volume: last_move == Some(left_by),
                 new_name: aside_name(name, self.store.stale().applied()),
-            });
+                ..Default::default()
+            };
             // It takes as long as one read of the copy. A cancellation or the loss of a node ends the step.
             let channel = self.nodes.open(record.to).await?;
             NodeVolumesClient::new(channel).reuse_copy(message).await?;
@@ -157,10 +157,11 @@ impl MoveCalls {
         if !can_tell {
             return Ok(None);
         }
-        let message = message!(v2::InspectCopiesRequest {
+        let message = wire::InspectCopiesRequest {
             names: vec![name.to_owned()],
             node: skep_proto::wire::WireId::to_bytes(node),
-        });
+            ..Default::default()
+        };
         let mut client = NodeVolumesClient::new(self.nodes.open(node).await?);
         let mut details = client.inspect_copies(message).await?.into_inner();
         let details = details.message().await?;
@@ -209,7 +210,7 @@ impl MoveCalls {
         let call = async {
             self.connect(node.id)
                 .await?
-                .shared_volumes(v1::SharedVolumesRequest {})
+                .shared_volumes(wire::SharedVolumesRequest {})
                 .await
         };
         match timeout(STEP_TIMEOUT, call)
@@ -233,7 +234,7 @@ impl MoveCalls {
             VolumeStep::Seal | VolumeStep::Retire | VolumeStep::Reopen => (record.from, record.to),
             _ => (record.to, record.from),
         };
-        let message = v1::VolumeStepRequest {
+        let message = wire::VolumeStepRequest {
             id: record.id,
             step: step.into(),
             volumes: record.volumes.clone(),
@@ -254,7 +255,7 @@ impl MoveCalls {
             .stale()
             .node(record.to)
             .and_then(|node| node.listen_addr());
-        let message = v1::SendVolumeRequest {
+        let message = wire::SendVolumeRequest {
             id: record.id,
             name: name.to_owned(),
             target: target.map(Into::into),

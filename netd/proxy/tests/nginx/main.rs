@@ -12,8 +12,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use skep_proxy::{Config, Proxy};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -189,20 +188,28 @@ async fn outcome(proxy: SocketAddr, request: &str) -> String {
 async fn start_proxy(backends: &[(&str, SocketAddr)]) -> (Proxy, SocketAddr) {
     let ((plain, address), (tls, _)) = (listen().await, listen().await);
     let mut proxy = Proxy::new([plain, tls], Config::default()).unwrap();
-    let mut table = message!(v2::ProxyTable { version: 1 });
+    let mut table = wire::ProxyTable {
+        version: 1,
+        ..Default::default()
+    };
     for (host, task) in backends {
-        let route = message!(v2::ProxyRoute {
+        let route = wire::ProxyRoute {
             route: format!("http://{host},port=1"),
-            backends: vec![message!(v2::ProxyBackend {
+            backends: vec![wire::ProxyBackend {
                 task: (*host).to_owned(),
-                address: task.to_string()
-            })],
+                address: task.to_string(),
+                ..Default::default()
+            }],
             expects_backends: true,
-        });
+            ..Default::default()
+        };
         table.routes.insert(format!("http://{host}"), route);
     }
     proxy
-        .execute(message!(v2::ProxyCommand { table: Some(table) }))
+        .execute(wire::ProxyCommand {
+            table: Some(table),
+            ..Default::default()
+        })
         .await;
     (proxy, address)
 }

@@ -1,7 +1,6 @@
 //! The access log.
 
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use crate::fixture::{Fixture, Wire, echo, listen, soon};
 
@@ -10,20 +9,22 @@ async fn read(
     from: u64,
     host: &str,
     tail: Option<u32>,
-) -> Option<v2::AccessLogPage> {
-    let query = message!(v2::AccessLogQuery {
+) -> Option<wire::AccessLogPage> {
+    let query = wire::AccessLogQuery {
         from,
         host: host.to_owned(),
         tail,
-        limit: 3
-    });
-    let command = message!(v2::ProxyCommand {
-        access_log: Some(query)
-    });
+        limit: 3,
+        ..Default::default()
+    };
+    let command = wire::ProxyCommand {
+        access_log: Some(query),
+        ..Default::default()
+    };
     it.proxy.execute(command).await.access_log
 }
 
-fn statuses(page: &v2::AccessLogPage) -> Vec<u32> {
+fn statuses(page: &wire::AccessLogPage) -> Vec<u32> {
     page.entries.iter().map(|entry| entry.status).collect()
 }
 

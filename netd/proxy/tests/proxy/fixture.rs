@@ -3,9 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use skep_proto::message;
 use skep_proto::route::Route;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use skep_proxy::{Config, Proxy};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
@@ -29,14 +28,14 @@ pub struct Fixture {
     pub http: SocketAddr,
     pub https: SocketAddr,
     /// What the next change has besides its route.
-    pub next: v2::ProxyTable,
+    pub next: wire::ProxyTable,
     pub users: String,
     /// The task of the authentication service of the next routes.
     pub auth_task: Option<SocketAddr>,
     /// The task that has their error page.
     pub page_task: Option<SocketAddr>,
     /// Changes each backend of the next routes.
-    pub edit_backend: Box<dyn Fn(&mut v2::ProxyBackend)>,
+    pub edit_backend: Box<dyn Fn(&mut wire::ProxyBackend)>,
 }
 
 impl Fixture {
@@ -51,7 +50,10 @@ impl Fixture {
             proxy,
             http,
             https,
-            next: message!(v2::ProxyTable { https_port: 8443 }),
+            next: wire::ProxyTable {
+                https_port: 8443,
+                ..Default::default()
+            },
             users: String::new(),
             auth_task: None,
             page_task: None,
@@ -60,13 +62,14 @@ impl Fixture {
     }
 
     /// Adds or replaces a route. A task's id is its address.
-    pub async fn route(&mut self, text: &str, tasks: &[SocketAddr]) -> v2::ProxyStatus {
+    pub async fn route(&mut self, text: &str, tasks: &[SocketAddr]) -> wire::ProxyStatus {
         let backends = tasks.iter().map(|it| {
-            let mut backend = message!(v2::ProxyBackend {
+            let mut backend = wire::ProxyBackend {
                 task: it.to_string(),
                 address: it.to_string(),
-                h2c: text.contains("h2c")
-            });
+                h2c: text.contains("h2c"),
+                ..Default::default()
+            };
             (self.edit_backend)(&mut backend);
             backend
         });
@@ -74,28 +77,29 @@ impl Fixture {
         let url = text.split(',').next().unwrap().to_owned();
         // As a manager writes it.
         let route = text.parse::<Route>().map_or(text, |it| it.to_string());
-        let backend = |task: SocketAddr| {
-            message!(v2::ProxyBackend {
-                task: task.to_string(),
-                address: task.to_string()
-            })
+        let backend = |task: SocketAddr| wire::ProxyBackend {
+            task: task.to_string(),
+            address: task.to_string(),
+            ..Default::default()
         };
-        let route = message!(v2::ProxyRoute {
+        let route = wire::ProxyRoute {
             route,
             service: "web".into(),
             backends: backends.collect(),
             users: self.users.clone().into(),
             auth_backends: Vec::from_iter(self.auth_task.map(backend)),
             page_backends: Vec::from_iter(self.page_task.map(backend)),
-            expects_backends: true
-        });
+            expects_backends: true,
+            ..Default::default()
+        };
         self.next.routes = [(url, route)].into();
         self.next.base = self.next.version;
         self.next.version += 1;
         self.proxy
-            .execute(message!(v2::ProxyCommand {
-                table: Some(self.next.clone())
-            }))
+            .execute(wire::ProxyCommand {
+                table: Some(self.next.clone()),
+                ..Default::default()
+            })
             .await
     }
 
@@ -103,12 +107,13 @@ impl Fixture {
     pub async fn sample_when(
         &mut self,
         task: SocketAddr,
-        holds: impl Fn(&v2::ResponseSample) -> bool,
-    ) -> v2::ResponseSample {
-        let command = message!(v2::ProxyCommand {
+        holds: impl Fn(&wire::ResponseSample) -> bool,
+    ) -> wire::ResponseSample {
+        let command = wire::ProxyCommand {
             sampled: vec![task.to_string()],
-            probe: true
-        });
+            probe: true,
+            ..Default::default()
+        };
         soon(async {
             loop {
                 let sample = self.proxy.execute(command.clone()).await.samples[&task.to_string()];

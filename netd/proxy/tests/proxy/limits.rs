@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use skep_proto::message;
 use skep_proxy::Config;
 use tokio::io::AsyncWriteExt;
 
@@ -23,10 +22,11 @@ async fn a_large_head_gets_431() {
 
 #[tokio::test]
 async fn too_many_requests_or_connections_get_503() {
-    let mut it = Fixture::with(message!(Config {
+    let mut it = Fixture::with(Config {
         max_connections: 2,
-        max_requests: 1
-    }))
+        max_requests: 1,
+        ..Default::default()
+    })
     .await;
     let (listener, address) = listen().await;
     it.route("http://a", &[address]).await;
@@ -47,9 +47,10 @@ async fn too_many_requests_or_connections_get_503() {
 
 #[tokio::test]
 async fn slow_clients_are_dropped_and_slow_tasks_are_not() {
-    let mut it = Fixture::with(message!(Config {
-        client_timeout: Duration::from_secs(1)
-    }))
+    let mut it = Fixture::with(Config {
+        client_timeout: Duration::from_secs(1),
+        ..Default::default()
+    })
     .await;
     let (listener, address) = listen().await;
     it.route("http://a", &[address]).await;

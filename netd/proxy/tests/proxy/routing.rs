@@ -1,8 +1,7 @@
 //! Which task gets a request, and with which headers.
 
-use skep_proto::message;
 use skep_proto::route::{Route, users};
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use crate::fixture::{Fixture, echo, has};
 
@@ -154,10 +153,11 @@ async fn responses_are_counted_across_changes() {
     }
     let status = it
         .proxy
-        .execute(message!(v2::ProxyCommand {
+        .execute(wire::ProxyCommand {
             metrics: true,
-            sampled: vec![task.to_string()]
-        }))
+            sampled: vec![task.to_string()],
+            ..Default::default()
+        })
         .await;
     let sample = status.samples[&task.to_string()];
     assert_eq!((sample.requests, sample.errors), (3, 1));

@@ -7,7 +7,6 @@ pub const FIX_COMMAND: &str = "skep check --fix";
 
 /// A program that drops forwarded packets by default.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Program {
     /// ufw.
     Ufw,

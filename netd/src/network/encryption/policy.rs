@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use skep_proto::encryption::{EncryptionPolicy, EncryptionReport, EncryptionStage};
 use skep_proto::error::with_causes;
 use skep_proto::ids::{NetworkId, NodeId};
-use skep_proto::message;
 use skep_proto::view::{NetworkView, View};
 
 use crate::error::NetError;
@@ -35,11 +34,12 @@ pub(super) fn load(dir: &Path) -> EncryptionPolicy {
     let bytes = fs::read(dir.join(FILE)).unwrap_or_default();
     let stored: StoredPolicy = serde_json::from_slice(&bytes).unwrap_or_default();
     let changing = stored.changing.iter().filter_map(|id| id.parse().ok());
-    message!(EncryptionPolicy {
+    EncryptionPolicy {
         version: stored.version,
         stage: EncryptionStage::new(stored.sends_encrypted, stored.accepts_both),
         changing: changing.collect(),
-    })
+        ..Default::default()
+    }
 }
 
 fn store(dir: &Path, policy: &EncryptionPolicy) -> io::Result<()> {
@@ -95,11 +95,12 @@ impl Inner {
 
         let others = view.nodes.iter().filter(|node| node.id != me);
         let awaited = others.filter(|node| !self.encryption.has_handshake(node));
-        Some(message!(EncryptionReport {
+        Some(EncryptionReport {
             version: policy.version,
             awaited: awaited.map(|node| node.id).collect(),
             error: error.clone().unwrap_or_default(),
-        }))
+            ..Default::default()
+        })
     }
 }
 

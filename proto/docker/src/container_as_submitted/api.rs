@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::fields::is_set;
 use crate::model::given;
@@ -73,7 +73,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Changes `shown`, the result of [`crate::running`] for a response to the Engine API, to what Docker would return.
-pub fn container_as_written(response: &v1::InspectContainerAnswer, shown: &mut Value) {
+pub fn container_as_written(response: &wire::InspectContainerAnswer, shown: &mut Value) {
     // Without the variables of the runtime: a copy of the container would inherit its `HOSTNAME`.
     if let Some(spec) = response.spec.as_ref().and_then(|it| it.container.as_ref()) {
         shown["Config"]["Env"] = given(spec.env.clone()).into();

@@ -5,23 +5,23 @@ use skep_proto::wire::WireId;
 use super::*;
 use skep_proto::template::Template;
 
-fn answer() -> v1::InspectContainerAnswer {
+fn answer() -> wire::InspectContainerAnswer {
     let mut container = ContainerSpec::new("nginx:1.25");
     container.args = vec!["-g".into(), "daemon off;".into()];
     container.init = true;
     let mut spec = TaskSpec::new(container);
     spec.limits.memory = Some(64 << 20);
-    let mount = |volume: &str, source: &str| v1::ContainerMount {
+    let mount = |volume: &str, source: &str| wire::ContainerMount {
         volume: volume.into(),
         source: source.into(),
         target: "/rows".into(),
         read_only: volume.is_empty(),
         propagation: "rprivate".into(),
     };
-    let entry = v1::ContainerEntry {
+    let entry = wire::ContainerEntry {
         id: "abc".into(),
         name: "web.1.abc".into(),
-        state: v1::ContainerState::Running.into(),
+        state: wire::ContainerState::Running.into(),
         pid: Some(17),
         created_ms: 1000,
         started_ms: 2000,
@@ -29,8 +29,8 @@ fn answer() -> v1::InspectContainerAnswer {
         command: [INIT, "nginx", "-g", "daemon off;"]
             .map(String::from)
             .into(),
-        health: Some(v1::ContainerHealth {
-            condition: v1::HealthCondition::Healthy.into(),
+        health: Some(wire::ContainerHealth {
+            condition: wire::HealthCondition::Healthy.into(),
             ..Default::default()
         }),
         mounts: vec![
@@ -38,24 +38,24 @@ fn answer() -> v1::InspectContainerAnswer {
             mount("", "/srv"),
             mount("", ""),
         ],
-        networks: vec![v1::ContainerNetwork {
+        networks: vec![wire::ContainerNetwork {
             id: NetworkId::new(9).to_bytes(),
             name: "front".into(),
             address: "10.0.1.5".into(),
             prefix: 24,
             ..Default::default()
         }],
-        ports: vec![v1::PortBinding {
-            protocol: v1::Protocol::Tcp.into(),
+        ports: vec![wire::PortBinding {
+            protocol: wire::Protocol::Tcp.into(),
             target: 80,
             published: 8080,
-            mode: v1::PublishMode::Host.into(),
+            mode: wire::PublishMode::Host.into(),
         }],
         ..Default::default()
     };
-    v1::InspectContainerAnswer {
+    wire::InspectContainerAnswer {
         container: Some(entry),
-        spec: Some(v1::TaskSpec::from(&spec)),
+        spec: Some(wire::TaskSpec::from(&spec)),
         env: vec!["HOSTNAME=abc".into(), "MODE=x".into()],
         ..Default::default()
     }
@@ -108,7 +108,7 @@ fn docker_template_paths_work_on_containers() {
 
 #[test]
 fn a_container_without_an_assigned_task_is_shown() {
-    let without = v1::InspectContainerAnswer {
+    let without = wire::InspectContainerAnswer {
         spec: None,
         ..answer()
     };

@@ -24,7 +24,6 @@ pub(super) enum Problem {
 
 /// A field that is set and was not read.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct UnreadField {
     /// The JSON pointer of its object.
     pub parent: String,
@@ -59,7 +58,6 @@ impl UnreadField {
 
 /// The fields that are left when a model is read.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Unread {
     /// Those of inner objects come first.
     pub fields: Vec<UnreadField>,

@@ -2,7 +2,6 @@
 
 use skep_manager::plan::volumes::Choice;
 use skep_proto::ids::NodeId;
-use skep_proto::message;
 use skep_proto::spec::UpdateConfig;
 use skep_proto::task::TaskState;
 
@@ -59,10 +58,11 @@ fn choosing_the_copy_that_a_task_runs_on_does_not_outdate_it() {
     let until = world.now + 1000;
     world.run_until(|world| world.now >= until);
 
-    world.submit(Command::UseVolume(message!(Choice {
+    world.submit(Command::UseVolume(Choice {
         name: "labelled".to_owned(),
         node: Some(node),
-    })));
+        ..Default::default()
+    }));
     world.run_until(|world| world.now >= until + 2000);
 
     assert_runs_after_rejoining(world, node);

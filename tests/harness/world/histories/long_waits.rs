@@ -5,7 +5,6 @@ use std::time::Duration;
 use skep_manager::plan::volumes::Choice;
 use skep_manager::state::{Entry, LogEntry, Operation};
 use skep_manager::testing::backups;
-use skep_proto::message;
 use skep_proto::option::VOLUME_WRITERS;
 use skep_proto::spec::{Mode, UpdateConfig};
 
@@ -41,11 +40,12 @@ fn a_lost_reader_stops_when_its_replacement_waits_for_the_copy_to_be_renamed() {
     world.cut_off(node);
     world.await_down(node);
 
-    world.submit(Command::UseVolume(message!(Choice {
+    world.submit(Command::UseVolume(Choice {
         name: "labelled".to_owned(),
         node: Some(node),
         empty: true,
-    })));
+        ..Default::default()
+    }));
 
     world.settle().unwrap();
     assert_eq!(world.node_of_slot(1), Some(node));

@@ -23,7 +23,6 @@ const SPECIAL: [(EntryType, FileType); 4] = [
 
 /// An entry without its content.
 #[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub struct Entry {
     /// Its type.
     pub kind: EntryType,

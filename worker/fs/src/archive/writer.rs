@@ -20,7 +20,6 @@ const MAX_NUMBER: u64 = 0o777_7777_7777;
 
 /// The extensions that an archive uses, which depend on who must read it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-#[non_exhaustive]
 pub enum Format {
     /// As Docker writes layers and `cp`: whole seconds since 1970, and no holes. Digests of layers depend on every byte.
     Docker,

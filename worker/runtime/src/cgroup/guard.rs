@@ -32,7 +32,6 @@ const DEFAULT_RESERVED_PIDS: u64 = 1000;
 
 /// What containers must leave to the machine. `None` is the default for its size, and 0 turns a protection off.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct GuardSettings {
     /// The bytes of memory that containers cannot take.
     pub reserved_memory: Option<u64>,
@@ -44,7 +43,6 @@ pub struct GuardSettings {
 
 /// A node's lack of memory. Containers are named by their cgroup below the parent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemoryPressure {
     /// The container that has grown the most.
     pub grown: Option<String>,

@@ -24,7 +24,6 @@ pub struct Usage {
 
 /// What a container's CPU time and memory consist of. Unreadable counters count as zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct UsageDetails {
     /// CPU time in user mode.
     pub user: Duration,
@@ -46,7 +45,6 @@ pub struct UsageDetails {
 
 /// A container's memory as the kernel counts it. Unreadable counters count as zero.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemoryCounters {
     /// Bytes, the page cache included.
     pub usage: u64,

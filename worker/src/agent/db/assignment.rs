@@ -8,7 +8,7 @@ use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use skep_proto::assignment::{Assignment, Generation};
 use skep_proto::difference::{Difference, apply_difference};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::error::{DbError, failed, unreadable};
 use super::record::{Format, RecordError};
@@ -59,7 +59,7 @@ impl Db {
 
     /// Saves the assignment; it is durable when this returns.
     pub async fn keep_assignment(&self, assignment: &Assignment) -> Result<(), DbError> {
-        let mut message = v1::Assignment::from(assignment);
+        let mut message = wire::Assignment::from(assignment);
         drop_credentials(&mut message.tasks);
         let bytes = encode(&message);
         let tail = Tail {
@@ -91,7 +91,7 @@ impl Db {
         difference: &Difference,
         result: &Assignment,
     ) -> Result<(), DbError> {
-        let mut message = v1::Difference::from(difference);
+        let mut message = wire::Difference::from(difference);
         drop_credentials(&mut message.put_tasks);
         let bytes = encode(&message);
         let tail = self.journal().tail.take();
@@ -122,7 +122,7 @@ impl Db {
 }
 
 /// Registry credentials are not persisted; managers send them again after a restart.
-fn drop_credentials(tasks: &mut [v1::AssignedTask]) {
+fn drop_credentials(tasks: &mut [wire::AssignedTask]) {
     for task in tasks {
         task.registry_auth = None;
     }
@@ -155,10 +155,10 @@ fn replay(records: &[Vec<u8>]) -> Result<Option<Assignment>, RecordError> {
     let Some((whole, differences)) = records.split_first() else {
         return Ok(None);
     };
-    let whole: v1::Assignment = decode(whole)?;
+    let whole: wire::Assignment = decode(whole)?;
     let mut assignment = Assignment::try_from(whole).map_err(RecordError::damaged)?;
     for record in differences {
-        let message: v1::Difference = decode(record)?;
+        let message: wire::Difference = decode(record)?;
         let difference = Difference::try_from(message).map_err(RecordError::damaged)?;
         apply_difference(&mut assignment, difference).map_err(RecordError::damaged)?;
     }

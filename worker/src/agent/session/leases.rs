@@ -7,8 +7,8 @@ use std::time::Duration;
 use skep_netd::Kernel;
 use skep_proto::ids::TaskId;
 use skep_proto::task::LEASE;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::dispatch_client::DispatchClient;
+use skep_proto::wire::{self, WireId};
 use tokio::task::JoinSet;
 use tonic::transport::Channel;
 
@@ -35,7 +35,7 @@ pub(super) async fn renew<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, ch
         if !tasks.is_empty() {
             // The managers count from a later moment, so the lease ends here before it does there.
             let until = since_boot().saturating_add(LEASE);
-            let request = client.renew_leases(v1::LeasedTasks { tasks });
+            let request = client.renew_leases(wire::LeasedTasks { tasks });
             match tokio::time::timeout(REQUEST_TIMEOUT, request).await {
                 Ok(Ok(response)) => {
                     let tasks = response.into_inner().tasks;

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use skep_netd::Kernel;
 use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::{ClusterInfo, Session, SessionError};
 use crate::agent::task::TaskRuntime;
@@ -14,7 +14,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
     /// Remembers who and where the managers are. An empty list is ignored.
     pub(super) async fn learn(
         &mut self,
-        managers: Option<v1::Managers>,
+        managers: Option<wire::Managers>,
     ) -> Result<(), SessionError> {
         let managers = managers.unwrap_or_default();
         self.learn_level(managers.feature_level).await;

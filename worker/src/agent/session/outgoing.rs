@@ -7,7 +7,7 @@ use skep_proto::encryption::EncryptionReport;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Roots;
 use skep_proto::task::TaskCondition;
-use skep_proto::wire::{self, WireId, successor, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio::time::Interval;
 
@@ -15,15 +15,16 @@ use super::SessionError;
 use crate::agent::drill::DrillStatus;
 use crate::cluster::report::Outbox;
 
-pub(super) type Sender = mpsc::Sender<successor::WorkerMessage>;
+pub(super) type Sender = mpsc::Sender<wire::WorkerMessage>;
 
 pub(super) fn send(
     sender: &Sender,
-    message: successor::worker_message::Message,
+    message: wire::worker_message::Message,
 ) -> Result<(), SessionError> {
-    let message = skep_proto::message!(successor::WorkerMessage {
-        message: Some(message)
-    });
+    let message = wire::WorkerMessage {
+        message: Some(message),
+        ..Default::default()
+    };
     sender.try_send(message).map_err(|_| SessionError::Full)
 }
 
@@ -31,7 +32,7 @@ pub(super) fn send_beat(sender: &Sender, outbox: &Outbox) -> Result<(), SessionE
     let disk_fault = outbox.disk_fault();
     send(
         sender,
-        successor::worker_message::Message::Beat(v1::Beat { disk_fault }),
+        wire::worker_message::Message::Beat(wire::Beat { disk_fault }),
     )
 }
 
@@ -50,8 +51,12 @@ pub(super) fn send_reached(
 
     let is_confirmed = |id: &&Vec<u8>| wire::id(id, "silent_nodes").is_ok_and(&has_beacon);
     let confirmed = Vec::from_iter(nodes.iter().filter(is_confirmed).cloned());
-    let reached = skep_proto::message!(successor::ReachedNodes { nodes, confirmed });
-    send(sender, successor::worker_message::Message::Reached(reached))
+    let reached = wire::ReachedNodes {
+        nodes,
+        confirmed,
+        ..Default::default()
+    };
+    send(sender, wire::worker_message::Message::Reached(reached))
 }
 
 /// Sends the next report, if there is one. `number` is that of the last.
@@ -72,7 +77,7 @@ pub(super) fn send_report(
                 .map(WireId::to_bytes),
         )
     };
-    let conditions = skep_proto::message!(successor::TaskConditions {
+    let conditions = wire::TaskConditions {
         closed_ports: tasks_with(|condition| condition.has_closed_ports),
         stopped_accepting: tasks_with(|condition| condition.has_stopped_accepting),
         listened: tasks_with(|condition| condition.has_listened),
@@ -81,15 +86,17 @@ pub(super) fn send_report(
         paused: tasks_with(|condition| condition.is_paused),
         lost_process: tasks_with(|condition| condition.lost_process),
         ended_at_memory_limit: tasks_with(|condition| condition.ended_at_memory_limit),
-    });
-    let report = v1::NumberedReport {
+        ..Default::default()
+    };
+    let report = wire::NumberedReport {
         number: *number,
         report: Some((&report).into()),
     };
-    let message = skep_proto::message!(successor::WorkerMessage {
-        message: Some(successor::worker_message::Message::Report(report)),
+    let message = wire::WorkerMessage {
+        message: Some(wire::worker_message::Message::Report(report)),
         conditions: Some(conditions),
-    });
+        ..Default::default()
+    };
     sender.try_send(message).map_err(|_| SessionError::Full)
 }
 
@@ -101,11 +108,11 @@ pub(super) fn send_drill_status(
     let Some(status) = status else {
         return Ok(());
     };
-    let message = v1::DrillSaid {
+    let message = wire::DrillSaid {
         id: status.id.bits().to_be_bytes().to_vec(),
         undone: status.undone.as_ref().map(Into::into),
     };
-    send(sender, successor::worker_message::Message::Drill(message))
+    send(sender, wire::worker_message::Message::Drill(message))
 }
 
 /// Sends the roots that this node's identity chains to, if they differ from `reported`. Returns the current roots.
@@ -115,10 +122,7 @@ pub(super) fn send_roots(
     reported: Option<Roots>,
 ) -> Result<Option<Roots>, SessionError> {
     if let Some(roots) = roots.filter(|roots| reported != Some(*roots)) {
-        send(
-            sender,
-            successor::worker_message::Message::Roots(roots.into()),
-        )?;
+        send(sender, wire::worker_message::Message::Roots(roots.into()))?;
     }
     Ok(roots)
 }
@@ -132,7 +136,7 @@ pub(super) fn send_encryption(
     let Some(report) = report.filter(|report| sent.as_ref() != Some(report)) else {
         return Ok(());
     };
-    let message = successor::worker_message::Message::Encryption((&report).into());
+    let message = wire::worker_message::Message::Encryption((&report).into());
     *sent = Some(report);
     send(sender, message)
 }
@@ -148,11 +152,11 @@ pub(super) fn send_silent_tasks(
     }
     let tasks = silent.iter().map(|task| task.to_bytes()).collect();
     *sent = silent;
-    let message = skep_proto::message!(successor::SilentTasks { tasks });
-    send(
-        sender,
-        successor::worker_message::Message::SilentTasks(message),
-    )
+    let message = wire::SilentTasks {
+        tasks,
+        ..Default::default()
+    };
+    send(sender, wire::worker_message::Message::SilentTasks(message))
 }
 
 /// Sends what the probes of the peers and of the disk have found, if it differs from `sent`.
@@ -160,15 +164,16 @@ pub(super) fn send_probes<K: Kernel>(
     sender: &Sender,
     netd: &Netd<K>,
     outbox: &Outbox,
-    sent: &mut successor::ProbeReport,
+    sent: &mut wire::ProbeReport,
 ) -> Result<(), SessionError> {
-    let memory = outbox.memory_pressure().map(|pressure| {
-        skep_proto::message!(successor::MemoryPressure {
+    let memory = outbox
+        .memory_pressure()
+        .map(|pressure| wire::MemoryPressure {
             grown: pressure.grown.unwrap_or_default(),
             killed: pressure.killed.unwrap_or_default(),
-        })
-    });
-    let report = skep_proto::message!(successor::ProbeReport {
+            ..Default::default()
+        });
+    let report = wire::ProbeReport {
         memory,
         unreachable: netd
             .unreachable_peers()
@@ -186,12 +191,13 @@ pub(super) fn send_probes<K: Kernel>(
             .map(WireId::to_bytes)
             .collect(),
         slow_disk: outbox.has_slow_disk(),
-    });
+        ..Default::default()
+    };
     if *sent == report {
         return Ok(());
     }
     sent.clone_from(&report);
-    send(sender, successor::worker_message::Message::Probes(report))
+    send(sender, wire::worker_message::Message::Probes(report))
 }
 
 /// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new
@@ -205,11 +211,11 @@ pub(super) fn send_labels(
         return Ok(());
     }
     sent.clone_from(&labels);
-    let hello = successor::Hello::describing(v1::NodeDescription {
+    let hello = wire::Hello::describing(wire::NodeDescription {
         labels,
         ..Default::default()
     });
-    send(sender, successor::worker_message::Message::Hello(hello))
+    send(sender, wire::worker_message::Message::Hello(hello))
 }
 
 /// Runs `work` while sending heartbeats: applying a message writes to disk, which can be slow.

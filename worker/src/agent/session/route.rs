@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
-use skep_proto::wire::v1::dispatch_client::DispatchClient;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::dispatch_client::DispatchClient;
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
@@ -195,7 +195,7 @@ impl Route {
             let channel = (self.dial)(manager, Some(Role::Manager)).await.ok()?;
             let node = NodeId::new(1).to_bytes();
             let mut client = DispatchClient::new(channel);
-            client.belongs(v1::BelongsRequest { node }).await.ok()
+            client.belongs(wire::BelongsRequest { node }).await.ok()
         };
         let response = timeout(PROBE_TIMEOUT, call).await.ok()?;
         response.map(|_| manager)

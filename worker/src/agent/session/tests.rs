@@ -12,8 +12,8 @@ use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response};
-use v1::manager_message::Message as ToWorker;
-use v1::worker_message::Message as ToManager;
+use wire::manager_message::Message as ToWorker;
+use wire::worker_message::Message as ToManager;
 
 use super::*;
 use crate::agent::tests::{FakeExec, Node, TASK, assignment, task};
@@ -29,10 +29,10 @@ pub(crate) struct Manager {
 }
 
 pub(crate) struct FakeSession {
-    outbound: mpsc::Sender<Result<v1::ManagerMessage, Status>>,
-    inbound: Streaming<v1::WorkerMessage>,
+    outbound: mpsc::Sender<Result<wire::ManagerMessage, Status>>,
+    inbound: Streaming<wire::WorkerMessage>,
     /// Reports that came while something else was waited for: a worker sends no other until they are committed.
-    early: VecDeque<v1::NumberedReport>,
+    early: VecDeque<wire::NumberedReport>,
 }
 
 struct Service {
@@ -42,12 +42,12 @@ struct Service {
 }
 
 #[tonic::async_trait]
-impl v1::dispatch_server::Dispatch for Service {
-    type SessionStream = ReceiverStream<Result<v1::ManagerMessage, Status>>;
+impl wire::dispatch_server::Dispatch for Service {
+    type SessionStream = ReceiverStream<Result<wire::ManagerMessage, Status>>;
 
     async fn session(
         &self,
-        request: Request<Streaming<v1::WorkerMessage>>,
+        request: Request<Streaming<wire::WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
@@ -68,44 +68,44 @@ impl v1::dispatch_server::Dispatch for Service {
 
     async fn holders(
         &self,
-        _: Request<v1::HoldersRequest>,
-    ) -> Result<Response<v1::HoldersAnswer>, Status> {
-        Ok(Response::new(v1::HoldersAnswer::default()))
+        _: Request<wire::HoldersRequest>,
+    ) -> Result<Response<wire::HoldersAnswer>, Status> {
+        Ok(Response::new(wire::HoldersAnswer::default()))
     }
 
     async fn change_endpoint(
         &self,
-        _: Request<v1::EndpointRequest>,
-    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        _: Request<wire::EndpointRequest>,
+    ) -> Result<Response<wire::EndpointAnswer>, Status> {
         Err(Status::unimplemented("there is no overlay"))
     }
 
     async fn renew_leases(
         &self,
-        _: Request<v1::LeasedTasks>,
-    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        _: Request<wire::LeasedTasks>,
+    ) -> Result<Response<wire::LeasedTasks>, Status> {
         Err(Status::unimplemented("no task is fenced"))
     }
 
     async fn belongs(
         &self,
-        _: Request<v1::BelongsRequest>,
-    ) -> Result<Response<v1::BelongsAnswer>, Status> {
-        Ok(Response::new(v1::BelongsAnswer { belongs: true }))
+        _: Request<wire::BelongsRequest>,
+    ) -> Result<Response<wire::BelongsAnswer>, Status> {
+        Ok(Response::new(wire::BelongsAnswer { belongs: true }))
     }
 
     async fn needed_images(
         &self,
-        request: Request<v1::ImageCandidates>,
-    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        request: Request<wire::ImageCandidates>,
+    ) -> Result<Response<wire::ImageCandidates>, Status> {
         Ok(Response::new(request.into_inner()))
     }
 
     async fn name_image(
         &self,
-        _: Request<v1::NameImageRequest>,
-    ) -> Result<Response<v1::NameImageAnswer>, Status> {
-        Ok(Response::new(v1::NameImageAnswer {}))
+        _: Request<wire::NameImageRequest>,
+    ) -> Result<Response<wire::NameImageAnswer>, Status> {
+        Ok(Response::new(wire::NameImageAnswer {}))
     }
 }
 
@@ -126,7 +126,7 @@ impl Manager {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (sender, sessions) = mpsc::channel(100);
-        let service = v1::dispatch_server::DispatchServer::new(Service {
+        let service = wire::dispatch_server::DispatchServer::new(Service {
             sessions: Mutex::new(sender),
             refusal,
         });
@@ -136,17 +136,17 @@ impl Manager {
     }
 
     /// The next session, greeted.
-    pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (FakeSession, v1::Hello) {
+    pub(crate) async fn greet(&mut self, managers: &[SocketAddr]) -> (FakeSession, wire::Hello) {
         let session = tokio::time::timeout(SOON, self.sessions.recv());
         let mut conn = session.await.unwrap().unwrap();
         let ToManager::Hello(hello) = conn.hear().await else {
             panic!("the first message was no hello");
         };
-        conn.send(ToWorker::Welcome(v1::Welcome {
+        conn.send(ToWorker::Welcome(wire::Welcome {
             session: 1,
             heartbeat_ms: 50,
             down_after_ms: 1000,
-            managers: Some(v1::Managers {
+            managers: Some(wire::Managers {
                 feature_level: 0,
                 addresses: managers.iter().map(|address| (*address).into()).collect(),
                 ..Default::default()
@@ -161,7 +161,7 @@ impl FakeSession {
     async fn send(&self, message: ToWorker) {
         let message = Some(message);
         self.outbound
-            .send(Ok(v1::ManagerMessage { message }))
+            .send(Ok(wire::ManagerMessage { message }))
             .await
             .unwrap();
     }
@@ -186,7 +186,7 @@ impl FakeSession {
     }
 
     pub(crate) async fn whole(&mut self, sequence: u64, assignment: &Assignment) -> String {
-        let whole = v1::Whole {
+        let whole = wire::Whole {
             sequence,
             assignment: Some(assignment.into()),
         };
@@ -230,7 +230,7 @@ impl FakeSession {
     }
 
     pub(crate) async fn commit(&mut self, number: u64) {
-        self.send(ToWorker::ReportCommitted(v1::ReportCommitted { number }))
+        self.send(ToWorker::ReportCommitted(wire::ReportCommitted { number }))
             .await;
     }
 }
@@ -382,7 +382,7 @@ async fn a_previously_unknown_leader_is_found() {
     let _stop = start(&node, &[follower.address]);
     let (session, _) = leader.greet(&[follower.address]).await;
     session
-        .send(ToWorker::Managers(v1::Managers {
+        .send(ToWorker::Managers(wire::Managers {
             feature_level: 0,
             addresses: vec![leader.address.into(), follower.address.into()],
             ..Default::default()
@@ -417,7 +417,7 @@ async fn a_node_learns_the_managers_and_its_own_membership() {
         raft: None,
     };
     session
-        .send(ToWorker::Managers(v1::Managers {
+        .send(ToWorker::Managers(wire::Managers {
             feature_level: 0,
             addresses: vec![manager.address.into()],
             nodes: vec![wire::WireId::to_bytes(one)],

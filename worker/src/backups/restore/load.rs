@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::TaskId;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 use skep_runtime::runtime::Container;
 use tokio_util::io::InspectWriter;
 
@@ -103,7 +103,7 @@ impl Restore {
 
     /// Streams the dump of a backup into a command. That outlasts the call, and ends with the task at the latest. A repeated
     /// call, such as that of a new leader, waits for its turn and gets the result. A verification returns the number of missing bytes.
-    pub(crate) async fn load(self, request: v2::LoadDumpRequest) -> Result<u64, BackupError> {
+    pub(crate) async fn load(self, request: wire::LoadDumpRequest) -> Result<u64, BackupError> {
         let work = tokio::spawn(async move {
             if request.verify {
                 return self.verify(request).await;
@@ -178,7 +178,7 @@ impl Restore {
         &self,
         repository: &Repository<'_>,
         id: &str,
-        command: &v2::TaskCommand,
+        command: &wire::TaskCommand,
         dump_command: &str,
         start_timeout: Duration,
     ) -> Result<Streamed, BackupError> {

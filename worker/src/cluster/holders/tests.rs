@@ -1,9 +1,9 @@
 use super::*;
 
-fn holder(name: &str, state: v1::HolderState) -> v1::Holder {
-    v1::Holder {
+fn holder(name: &str, state: wire::HolderState) -> wire::Holder {
+    wire::Holder {
         name: name.into(),
-        door: Some(v1::Address::from(SocketAddr::from((
+        door: Some(wire::Address::from(SocketAddr::from((
             [192, 168, 0, 3],
             2377,
         )))),
@@ -11,10 +11,10 @@ fn holder(name: &str, state: v1::HolderState) -> v1::Holder {
     }
 }
 
-fn check(holders: &[(&str, v1::HolderState)], expected: &str) {
+fn check(holders: &[(&str, wire::HolderState)], expected: &str) {
     let holders = holders.iter().map(|(name, state)| holder(name, *state));
     let holders = holders.collect();
-    let read = Holders::read(v1::HoldersAnswer {
+    let read = Holders::read(wire::HoldersAnswer {
         holders,
         named: None,
     })
@@ -25,7 +25,7 @@ fn check(holders: &[(&str, v1::HolderState)], expected: &str) {
 
 #[test]
 fn unavailable_holders_are_named() {
-    use v1::HolderState::{Down, Unheard};
+    use wire::HolderState::{Down, Unheard};
     check(&[], "no node of the cluster holds it");
     let down = "it is held only by node-3, which is down";
     check(&[("node-3", Down)], down);
@@ -40,13 +40,13 @@ fn unavailable_holders_are_named() {
 #[test]
 fn only_ready_nodes_have_addresses() {
     let holders = vec![
-        holder("node-3", v1::HolderState::Up),
-        v1::Holder {
+        holder("node-3", wire::HolderState::Up),
+        wire::Holder {
             door: None,
-            ..holder("node-4", v1::HolderState::Up)
+            ..holder("node-4", wire::HolderState::Up)
         },
     ];
-    let read = Holders::read(v1::HoldersAnswer {
+    let read = Holders::read(wire::HoldersAnswer {
         holders,
         named: None,
     })

@@ -77,15 +77,18 @@ impl Authority {
 struct FakeCaService(Arc<Authority>);
 
 #[tonic::async_trait]
-impl v1::ca_server::Ca for FakeCaService {
-    async fn root(&self, _: Request<v1::RootRequest>) -> Result<Response<v1::RootAnswer>, Status> {
+impl wire::ca_server::Ca for FakeCaService {
+    async fn root(
+        &self,
+        _: Request<wire::RootRequest>,
+    ) -> Result<Response<wire::RootAnswer>, Status> {
         Err(Status::unimplemented("nobody asks here"))
     }
 
     async fn join(
         &self,
-        request: Request<v1::JoinRequest>,
-    ) -> Result<Response<v1::JoinAnswer>, Status> {
+        request: Request<wire::JoinRequest>,
+    ) -> Result<Response<wire::JoinAnswer>, Status> {
         let request = request.into_inner();
         if request.secret != SECRET {
             return Err(Status::permission_denied(
@@ -93,11 +96,11 @@ impl v1::ca_server::Ca for FakeCaService {
             ));
         }
         let node = NodeId::new(77);
-        Ok(Response::new(v1::JoinAnswer {
+        Ok(Response::new(wire::JoinAnswer {
             chain: vec![self.0.sign(&request.csr, node, Role::Worker)],
             node: wire::WireId::to_bytes(node),
             cluster: wire::WireId::to_bytes(CLUSTER),
-            role: v1::Role::from(Role::Worker).into(),
+            role: wire::Role::from(Role::Worker).into(),
             root: self.0.root.clone(),
             managers: vec![SocketAddr::from(([127, 0, 0, 1], 1)).into()],
             ..Default::default()
@@ -106,13 +109,13 @@ impl v1::ca_server::Ca for FakeCaService {
 
     async fn renew(
         &self,
-        request: Request<v1::RenewRequest>,
-    ) -> Result<Response<v1::RenewAnswer>, Status> {
+        request: Request<wire::RenewRequest>,
+    ) -> Result<Response<wire::RenewAnswer>, Status> {
         let caller = channel::caller(&request)?;
         let csr = request.into_inner().csr;
-        Ok(Response::new(v1::RenewAnswer {
+        Ok(Response::new(wire::RenewAnswer {
             chain: vec![self.0.sign(&csr, caller.node, caller.role)],
-            role: v1::Role::from(caller.role).into(),
+            role: wire::Role::from(caller.role).into(),
             root: self.0.root.clone(),
             ..Default::default()
         }))
@@ -124,7 +127,7 @@ async fn serve(authority: &Arc<Authority>) -> SocketAddr {
     let address = listener.local_addr().unwrap();
     let credentials = authority.credentials(NodeId::new(1), Role::Manager);
     let incoming = channel::accept(listener, &Identity::new(&credentials).unwrap()).unwrap();
-    let ca_server = v1::ca_server::CaServer::new(FakeCaService(Arc::clone(authority)));
+    let ca_server = wire::ca_server::CaServer::new(FakeCaService(Arc::clone(authority)));
     tokio::spawn(
         channel::server()
             .add_service(ca_server)

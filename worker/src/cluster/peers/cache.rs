@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::image::Digest;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::time::{Instant, sleep};
 
 /// A connection to a node that holds blobs.
-pub(super) type Client = v1::blobs_client::BlobsClient<tonic::transport::Channel>;
+pub(super) type Client = wire::blobs_client::BlobsClient<tonic::transport::Channel>;
 
 /// Long enough to span two blobs of an image. If the holders change meanwhile, the next holder is tried or the leader
 /// is queried again.

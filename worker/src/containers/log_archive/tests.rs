@@ -8,14 +8,15 @@ fn add(archive: &LogArchive, service: &str, ended_ms: u64, exit_code: i32, files
         let file = fs::File::create(source.path().join(name)).unwrap();
         file.set_len(MIN_BYTES).unwrap();
     }
-    let about = message!(TaskLog {
+    let about = TaskLog {
         task: format!("{service}{ended_ms}"),
         service_id: service.to_owned(),
         service: service.to_owned(),
         name: format!("{service}.1"),
         ended_ms,
         exit_code,
-    });
+        ..Default::default()
+    };
     archive.keep(about, source.path());
 }
 

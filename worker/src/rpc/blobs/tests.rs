@@ -10,8 +10,8 @@ use skep_proto::channel::{Connection, Peer};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::Role;
 use skep_proto::wire::WireId;
-use skep_proto::wire::v1::blobs_client::BlobsClient;
-use skep_proto::wire::v1::blobs_server::BlobsServer;
+use skep_proto::wire::blobs_client::BlobsClient;
+use skep_proto::wire::blobs_server::BlobsServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
@@ -70,25 +70,25 @@ fn peers() -> Peers {
     Peers::new(plain_dial(), leader)
 }
 
-struct Leader(Vec<v1::Holder>);
+struct Leader(Vec<wire::Holder>);
 
 #[tonic::async_trait]
-impl v1::dispatch_server::Dispatch for Leader {
-    type SessionStream = ReceiverStream<Result<v1::ManagerMessage, Status>>;
+impl wire::dispatch_server::Dispatch for Leader {
+    type SessionStream = ReceiverStream<Result<wire::ManagerMessage, Status>>;
 
     async fn session(
         &self,
-        _: Request<tonic::Streaming<v1::WorkerMessage>>,
+        _: Request<tonic::Streaming<wire::WorkerMessage>>,
     ) -> Result<Response<Self::SessionStream>, Status> {
         Err(Status::unavailable("not asked for"))
     }
 
     async fn holders(
         &self,
-        _: Request<v1::HoldersRequest>,
-    ) -> Result<Response<v1::HoldersAnswer>, Status> {
+        _: Request<wire::HoldersRequest>,
+    ) -> Result<Response<wire::HoldersAnswer>, Status> {
         let holders = self.0.clone();
-        Ok(Response::new(v1::HoldersAnswer {
+        Ok(Response::new(wire::HoldersAnswer {
             holders,
             named: None,
         }))
@@ -96,60 +96,60 @@ impl v1::dispatch_server::Dispatch for Leader {
 
     async fn change_endpoint(
         &self,
-        _: Request<v1::EndpointRequest>,
-    ) -> Result<Response<v1::EndpointAnswer>, Status> {
+        _: Request<wire::EndpointRequest>,
+    ) -> Result<Response<wire::EndpointAnswer>, Status> {
         Err(Status::unimplemented("there is no overlay"))
     }
 
     async fn renew_leases(
         &self,
-        _: Request<v1::LeasedTasks>,
-    ) -> Result<Response<v1::LeasedTasks>, Status> {
+        _: Request<wire::LeasedTasks>,
+    ) -> Result<Response<wire::LeasedTasks>, Status> {
         Err(Status::unimplemented("no task is fenced"))
     }
 
     async fn belongs(
         &self,
-        request: Request<v1::BelongsRequest>,
-    ) -> Result<Response<v1::BelongsAnswer>, Status> {
+        request: Request<wire::BelongsRequest>,
+    ) -> Result<Response<wire::BelongsAnswer>, Status> {
         let removed = NodeId::new(REMOVED).to_bytes();
         let belongs = request.into_inner().node != removed;
-        Ok(Response::new(v1::BelongsAnswer { belongs }))
+        Ok(Response::new(wire::BelongsAnswer { belongs }))
     }
 
     async fn needed_images(
         &self,
-        request: Request<v1::ImageCandidates>,
-    ) -> Result<Response<v1::ImageCandidates>, Status> {
+        request: Request<wire::ImageCandidates>,
+    ) -> Result<Response<wire::ImageCandidates>, Status> {
         Ok(Response::new(request.into_inner()))
     }
 
     async fn name_image(
         &self,
-        _: Request<v1::NameImageRequest>,
-    ) -> Result<Response<v1::NameImageAnswer>, Status> {
-        Ok(Response::new(v1::NameImageAnswer {}))
+        _: Request<wire::NameImageRequest>,
+    ) -> Result<Response<wire::NameImageAnswer>, Status> {
+        Ok(Response::new(wire::NameImageAnswer {}))
     }
 }
 
-async fn led_by(holders: Vec<v1::Holder>) -> Peers {
+async fn led_by(holders: Vec<wire::Holder>) -> Peers {
     let (_, leader) = watch::channel(Some(leader(holders).await));
     Peers::new(plain_dial(), leader)
 }
 
-async fn leader(holders: Vec<v1::Holder>) -> SocketAddr {
+async fn leader(holders: Vec<wire::Holder>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let service = v1::dispatch_server::DispatchServer::new(Leader(holders));
+    let service = wire::dispatch_server::DispatchServer::new(Leader(holders));
     let server = Server::builder().add_service(service);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     address
 }
 
-fn holder(addr: Option<SocketAddr>, state: v1::HolderState) -> v1::Holder {
-    v1::Holder {
+fn holder(addr: Option<SocketAddr>, state: wire::HolderState) -> wire::Holder {
+    wire::Holder {
         name: "node-3".into(),
-        door: addr.map(v1::Address::from),
+        door: addr.map(wire::Address::from),
         state: state.into(),
     }
 }
@@ -161,7 +161,7 @@ async fn a_blob_is_fetched_from_the_holder_that_the_leader_names() {
     let taker = Store::open(two.path()).unwrap();
     let image = from.make_built_in(&[7; 1000]).unwrap().digest;
     let addr = serve(from).await;
-    let peers = led_by(vec![holder(Some(addr), v1::HolderState::Up)]).await;
+    let peers = led_by(vec![holder(Some(addr), wire::HolderState::Up)]).await;
     let held = taker.fetch(&peers, image).await.unwrap();
     assert_eq!(held.layers.len(), 1);
 }
@@ -173,7 +173,7 @@ async fn one_connection_serves_consecutive_blobs() {
     let taker = Store::open(two.path()).unwrap();
     let image = from.make_built_in(&[7; 1000]).unwrap().digest;
     let addr = serve(from).await;
-    let leader = leader(vec![holder(Some(addr), v1::HolderState::Up)]).await;
+    let leader = leader(vec![holder(Some(addr), wire::HolderState::Up)]).await;
     let dialled: Arc<Mutex<Vec<SocketAddr>>> = Arc::default();
     let (count, dial) = (dialled.clone(), plain_dial());
     let counting: Dial = Arc::new(move |address, role| {
@@ -190,7 +190,7 @@ async fn one_connection_serves_consecutive_blobs() {
 async fn the_only_holder_is_reported_when_it_is_down() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
-    let peers = led_by(vec![holder(None, v1::HolderState::Down)]).await;
+    let peers = led_by(vec![holder(None, wire::HolderState::Down)]).await;
     let refused = store.fetch(&peers, Digest([3; 32])).await.unwrap_err();
     let refused = refused.to_string();
     assert!(
@@ -201,13 +201,13 @@ async fn the_only_holder_is_reported_when_it_is_down() {
 
 #[tokio::test]
 async fn a_caller_without_a_certificate_gets_nothing() {
-    use v1::blobs_server::Blobs;
+    use wire::blobs_server::Blobs;
     let directory = tempfile::tempdir().unwrap();
     let server = BlobServer::new(Store::open(directory.path()).unwrap(), unasked());
-    let asked = v1::HeldRequest::default();
+    let asked = wire::HeldRequest::default();
     let refused = server.held(Request::new(asked)).await.unwrap_err();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
-    let asked = v1::FetchRequest::default();
+    let asked = wire::FetchRequest::default();
     let refused = server.fetch(Request::new(asked)).await.err().unwrap();
     assert_eq!(refused.code(), tonic::Code::Unauthenticated);
 }
@@ -266,7 +266,7 @@ async fn slow_readers_do_not_exhaust_daemon_threads() {
         let mut client = BlobsClient::new(plain_dial()(addr, None).await.unwrap());
         for _ in 0..50 {
             let digest = digest.0.to_vec();
-            let response = client.fetch(v1::FetchRequest { digest, offset: 0 });
+            let response = client.fetch(wire::FetchRequest { digest, offset: 0 });
             unread.push(response.await.unwrap());
         }
     }

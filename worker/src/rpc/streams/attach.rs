@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use futures_util::StreamExt;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::exec_input::What as In;
-use skep_proto::wire::v1::exec_output::What as Out;
+use skep_proto::wire;
+use skep_proto::wire::exec_input::What as In;
+use skep_proto::wire::exec_output::What as Out;
 use skep_runtime::runtime::{Attached, Container, Writer};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
@@ -16,7 +16,7 @@ use super::response::ResponseStream;
 use crate::containers::table::Containers;
 use crate::standalone::{Entry, Error};
 
-pub(super) type Inputs = tonic::codegen::BoxStream<v1::ExecInput>;
+pub(super) type Inputs = tonic::codegen::BoxStream<wire::ExecInput>;
 
 /// Whose container a client is attached to.
 #[derive(Clone, Copy)]
@@ -30,8 +30,8 @@ pub(super) enum Owner<'a> {
     },
 }
 
-pub(super) fn failure(error: &Error) -> v1::ExecFailure {
-    v1::ExecFailure {
+pub(super) fn failure(error: &Error) -> wire::ExecFailure {
+    wire::ExecFailure {
         code: error.exit_code(),
         reason: error.to_string(),
     }
@@ -40,9 +40,9 @@ pub(super) fn failure(error: &Error) -> v1::ExecFailure {
 /// Attaches a client. Once this returns, it misses no output of a later start.
 pub(super) async fn begin(
     entry: Arc<Entry>,
-    start: v1::ExecStart,
-    input: Streaming<v1::ExecInput>,
-) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+    start: wire::ExecStart,
+    input: Streaming<wire::ExecInput>,
+) -> Result<ResponseStream<wire::ExecOutput>, Status> {
     let size = start.terminal.as_ref().map(terminal_size).transpose()?;
     let connected = entry.attach(size).await?;
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
@@ -69,8 +69,8 @@ pub(super) async fn begin(
 /// Attaches a client to the output of a task's container, which has no input.
 pub(super) async fn to_task(
     run: Container,
-    input: Streaming<v1::ExecInput>,
-) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+    input: Streaming<wire::ExecInput>,
+) -> Result<ResponseStream<wire::ExecOutput>, Status> {
     let streams = run.attach_streams().await;
     let mut streams = streams
         .map_err(|error| Status::failed_precondition(skep_proto::error::with_causes(&error)))?;
@@ -112,11 +112,15 @@ pub(super) async fn relay(
         if let (Owner::Client { .. }, Some(reason)) = (owner, ended.reason)
             && (ended.out_of_memory || (125..=127).contains(&code) && run.started().is_none())
         {
-            send_output(sender, Out::Failure(v1::ExecFailure { code, reason })).await;
+            send_output(sender, Out::Failure(wire::ExecFailure { code, reason })).await;
         } else if matches!(owner, Owner::Client { table, .. } if !table.is_attached(run)) {
             // Many programs exit with 0 on their stop signal, with half of their work done.
             let reason = "the run was stopped before its command had finished, such as by a drain; see: skep events --since 5m".to_owned();
-            send_output(sender, Out::Failure(v1::ExecFailure { code: 125, reason })).await;
+            send_output(
+                sender,
+                Out::Failure(wire::ExecFailure { code: 125, reason }),
+            )
+            .await;
         }
         let Owner::User(entry) = owner else {
             return code;
@@ -132,14 +136,14 @@ pub(super) async fn relay(
     };
     let last = tokio::select! {
         code = exited => {
-            send_output(sender, Out::Exit(v1::ExecExit { code })).await;
+            send_output(sender, Out::Exit(wire::ExecExit { code })).await;
             return;
         }
         detached = take(input, to, run, closes) => detached,
         () = sender.closed() => false,
     };
     if last {
-        send_output(sender, Out::Started(v1::ExecNothing {})).await;
+        send_output(sender, Out::Started(wire::ExecNothing {})).await;
     } else if closes && matches!(owner, Owner::User(_)) {
         // The container may have just exited.
         drop(run.close_input().await);
@@ -151,7 +155,7 @@ async fn take(mut input: Inputs, mut to: Option<Writer>, run: &Container, closes
     loop {
         let what = match input.next().await.transpose() {
             Ok(Some(message)) => message.what,
-            Ok(None) if to.is_some() => Some(In::End(v1::ExecNothing {})),
+            Ok(None) if to.is_some() => Some(In::End(wire::ExecNothing {})),
             // The client has closed its input but may still be reading.
             Ok(None) => return std::future::pending().await,
             Err(_) => return false,

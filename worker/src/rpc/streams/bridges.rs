@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig, is_default_bridge};
 use skep_proto::network::{Network, NetworkSpec};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::StandaloneService;
 use crate::standalone::Error;
 
-type Done = Result<Response<v1::ExecNothing>, Status>;
+type Done = Result<Response<wire::ExecNothing>, Status>;
 
-fn entry((network, containers): (Network, Vec<ContainerEndpoint>)) -> v1::NetworkEntry {
-    v1::NetworkEntry {
+fn entry((network, containers): (Network, Vec<ContainerEndpoint>)) -> wire::NetworkEntry {
+    wire::NetworkEntry {
         network: Some((&network).into()),
         services: Vec::new(),
         addresses: u32::try_from(containers.len()).unwrap_or(u32::MAX),
@@ -21,22 +21,22 @@ fn entry((network, containers): (Network, Vec<ContainerEndpoint>)) -> v1::Networ
     }
 }
 
-fn endpoint(from: Option<v1::EndpointConfig>) -> Result<EndpointConfig, Status> {
+fn endpoint(from: Option<wire::EndpointConfig>) -> Result<EndpointConfig, Status> {
     wire::message(from, "endpoint").map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
 #[tonic::async_trait]
-impl v1::bridges_server::Bridges for StandaloneService {
+impl wire::bridges_server::Bridges for StandaloneService {
     async fn create_bridge(
         &self,
-        request: Request<v1::NetworkSpec>,
-    ) -> Result<Response<v1::CreateNetworkAnswer>, Status> {
+        request: Request<wire::NetworkSpec>,
+    ) -> Result<Response<wire::CreateNetworkAnswer>, Status> {
         let spec = NetworkSpec::try_from(request.into_inner());
         let spec = spec.map_err(|error| Status::invalid_argument(error.to_string()))?;
         let id = self
             .0
             .perform(move |engine| async move { engine.create_bridge(spec).await });
-        Ok(Response::new(v1::CreateNetworkAnswer {
+        Ok(Response::new(wire::CreateNetworkAnswer {
             id: id.await?.to_bytes(),
             warnings: Vec::new(),
         }))
@@ -44,30 +44,30 @@ impl v1::bridges_server::Bridges for StandaloneService {
 
     async fn list_bridges(
         &self,
-        request: Request<v1::ExecNothing>,
-    ) -> Result<Response<v1::ListNetworksAnswer>, Status> {
+        request: Request<wire::ExecNothing>,
+    ) -> Result<Response<wire::ListNetworksAnswer>, Status> {
         let mut networks = self.0.bridges();
         // For Docker, the overlays that a node has are among its own networks.
         if skep_proto::engine_api::is_caller(&request) {
             networks.extend(self.0.overlays().into_iter().map(|it| (it, Vec::new())));
         }
         let networks = networks.into_iter().map(entry).collect();
-        Ok(Response::new(v1::ListNetworksAnswer { networks }))
+        Ok(Response::new(wire::ListNetworksAnswer { networks }))
     }
 
-    async fn remove_bridge(&self, request: Request<v1::RemoveNetworkRequest>) -> Done {
+    async fn remove_bridge(&self, request: Request<wire::RemoveNetworkRequest>) -> Done {
         let reference = request.into_inner().reference;
         let done = self
             .0
             .perform(move |engine| async move { engine.remove_bridge(&reference).await });
         done.await?;
-        Ok(Response::new(v1::ExecNothing {}))
+        Ok(Response::new(wire::ExecNothing {}))
     }
 
     async fn find_network(
         &self,
-        request: Request<v1::GetNetworkRequest>,
-    ) -> Result<Response<v1::NetworkEntry>, Status> {
+        request: Request<wire::GetNetworkRequest>,
+    ) -> Result<Response<wire::NetworkEntry>, Status> {
         let reference = request.into_inner().reference;
         let found = match is_default_bridge(&reference) {
             true => Some(self.0.default_bridge().await?),
@@ -83,15 +83,15 @@ impl v1::bridges_server::Bridges for StandaloneService {
         Ok(Response::new(entry(found)))
     }
 
-    async fn connect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+    async fn connect_network(&self, request: Request<wire::ConnectNetworkRequest>) -> Done {
         let container = self.container(&request, &request.get_ref().container);
         let request = request.into_inner();
         let used = endpoint(request.endpoint)?;
         container?.connect(used).await?;
-        Ok(Response::new(v1::ExecNothing {}))
+        Ok(Response::new(wire::ExecNothing {}))
     }
 
-    async fn disconnect_network(&self, request: Request<v1::ConnectNetworkRequest>) -> Done {
+    async fn disconnect_network(&self, request: Request<wire::ConnectNetworkRequest>) -> Done {
         let container = self.container(&request, &request.get_ref().container);
         let request = request.into_inner();
         let used = endpoint(request.endpoint)?;
@@ -101,6 +101,6 @@ impl v1::bridges_server::Bridges for StandaloneService {
             }
             container => container?.disconnect(used).await?,
         }
-        Ok(Response::new(v1::ExecNothing {}))
+        Ok(Response::new(wire::ExecNothing {}))
     }
 }

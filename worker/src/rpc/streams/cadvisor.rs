@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
-use skep_proto::wire::v1::{self, containers_server::Containers};
+use skep_proto::wire::{self, containers_server::Containers};
 use skep_runtime::runtime::Container;
 use tonic::{Request, Status};
 
@@ -30,7 +30,7 @@ impl StreamServer {
     /// Fails if the daemon is shutting down.
     pub async fn container_metrics(&self) -> Result<String, Status> {
         let listed = self
-            .list(Request::new(v1::ListContainersRequest {}))
+            .list(Request::new(wire::ListContainersRequest {}))
             .await?;
         let runs = self.containers.runs();
         let read = tokio::task::spawn_blocking(move || {
@@ -43,7 +43,7 @@ impl StreamServer {
                 if let Some(run) = runs.get(entry.id.as_str())
                     && matches!(
                         entry.state(),
-                        v1::ContainerState::Running | v1::ContainerState::Paused
+                        wire::ContainerState::Running | wire::ContainerState::Paused
                     )
                 {
                     families.add_container(entry, run, memory);
@@ -69,7 +69,12 @@ impl Families {
         self.0.entry(name.to_owned()).or_default().push_str(&line);
     }
 
-    fn add_container(&mut self, entry: &v1::ContainerEntry, run: &Container, machine_memory: u64) {
+    fn add_container(
+        &mut self,
+        entry: &wire::ContainerEntry,
+        run: &Container,
+        machine_memory: u64,
+    ) {
         let (labels, group) = (labels(entry), run.group());
         let (totals, usage, details) = (group.stats(), group.usage(), group.usage_details());
         let limit = usage.memory_limit.filter(|it| *it < machine_memory);
@@ -145,7 +150,7 @@ impl Display for Families {
     }
 }
 
-fn labels(entry: &v1::ContainerEntry) -> String {
+fn labels(entry: &wire::ContainerEntry) -> String {
     let mut all = Vec::from_iter(LABELS.iter().filter_map(|key| {
         let name = format!("container_label_{}", key.replace('.', "_"));
         Some(label(&name, entry.labels.get(*key)?))

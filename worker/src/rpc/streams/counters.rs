@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use skep_proto::message;
-use skep_proto::wire::v2;
-use skep_proto::wire::v2::container_counters_server::ContainerCounters;
+use skep_proto::wire;
+use skep_proto::wire::container_counters_server::ContainerCounters;
 use skep_runtime::runtime::Container;
 use tonic::{Request, Response, Status};
 
@@ -14,8 +13,8 @@ use super::{StreamServer, stats};
 impl ContainerCounters for StreamServer {
     async fn get_counters(
         &self,
-        request: Request<v2::GetCountersRequest>,
-    ) -> Result<Response<v2::GetCountersResponse>, Status> {
+        request: Request<wire::GetCountersRequest>,
+    ) -> Result<Response<wire::GetCountersResponse>, Status> {
         self.admit(&request)?;
         let container = self.find(&request.into_inner().reference)?;
         if container.ended().is_some() {
@@ -29,7 +28,7 @@ impl ContainerCounters for StreamServer {
 }
 
 /// Blocks.
-fn read(container: &Container) -> v2::GetCountersResponse {
+fn read(container: &Container) -> wire::GetCountersResponse {
     let group = container.group();
     let (cpu, memory) = (group.usage_details(), group.memory_counters());
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
@@ -42,15 +41,14 @@ fn read(container: &Container) -> v2::GetCountersResponse {
         values.copied().fold(0, u64::saturating_add)
     };
     // The columns of each direction are bytes, packets, errors and drops.
-    let packets = |bytes: usize| {
-        message!(v2::PacketCounters {
-            packets: sum(bytes + 1),
-            errors: sum(bytes + 2),
-            dropped: sum(bytes + 3),
-        })
+    let packets = |bytes: usize| wire::PacketCounters {
+        packets: sum(bytes + 1),
+        errors: sum(bytes + 2),
+        dropped: sum(bytes + 3),
+        ..Default::default()
     };
 
-    message!(v2::GetCountersResponse {
+    wire::GetCountersResponse {
         cpu_user_ns: nanos(cpu.user),
         cpu_system_ns: nanos(cpu.system),
         cpu_periods: cpu.periods,
@@ -62,5 +60,6 @@ fn read(container: &Container) -> v2::GetCountersResponse {
         memory_stat: memory.stat,
         received: Some(packets(0)),
         sent: Some(packets(stats::SENT_COLUMN)),
-    })
+        ..Default::default()
+    }
 }

@@ -7,27 +7,27 @@ use skep_proto::ids::NetworkId;
 use skep_proto::spec::profiles::APPLIED_LABEL;
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::details;
 use crate::standalone::{Entry, Found, Phase, Standalone, Status};
 
-pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntry {
+pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> wire::ContainerEntry {
     let (status, run) = (entry.status(), entry.run());
     let (record, history) = (&status.record, &status.record.history);
     let state = match &status.phase {
-        Phase::Running(run) if run.group().is_frozen() => v1::ContainerState::Paused,
-        Phase::Running(_) => v1::ContainerState::Running,
-        Phase::Restarting => v1::ContainerState::Restarting,
-        _ if history.started_ms == 0 && entry.damage.is_none() => v1::ContainerState::Created,
-        _ => v1::ContainerState::Exited,
+        Phase::Running(run) if run.group().is_frozen() => wire::ContainerState::Paused,
+        Phase::Running(_) => wire::ContainerState::Running,
+        Phase::Restarting => wire::ContainerState::Restarting,
+        _ if history.started_ms == 0 && entry.damage.is_none() => wire::ContainerState::Created,
+        _ => wire::ContainerState::Exited,
     };
     let ports = record
         .ports
         .iter()
         .filter(|_| run.is_some() && record.spec.options.is_bridged());
-    let ports: Vec<v1::PortSpec> = ports.map(Into::into).collect();
-    let binding = |port: &v1::PortSpec| v1::PortBinding {
+    let ports: Vec<wire::PortSpec> = ports.map(Into::into).collect();
+    let binding = |port: &wire::PortSpec| wire::PortBinding {
         protocol: port.protocol,
         target: port.target,
         published: port.published.unwrap_or_default(),
@@ -35,7 +35,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
     };
     let has_ended = run.is_none() && (history.started_ms > 0 || history.exit_code != 0);
     let container = &record.spec.task.container;
-    v1::ContainerEntry {
+    wire::ContainerEntry {
         id: entry.id.to_string(),
         name: record.name.clone(),
         labels: standalone.config().labels(record),
@@ -61,7 +61,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
             .collect(),
         networks: networks(standalone, entry, &status),
         ports: ports.iter().map(binding).collect(),
-        standalone: Some(v1::StandaloneState {
+        standalone: Some(wire::StandaloneState {
             options: Some((&record.spec.options).into()),
             restarts: history.restarts,
             image_id: (container.image.digest.map(|it| it.to_string())).unwrap_or_default(),
@@ -70,7 +70,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> v1::ContainerEntr
     }
 }
 
-pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectContainerAnswer {
+pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> wire::InspectContainerAnswer {
     let (mut entry, record) = (entry(standalone, found), found.record());
     if let Some((shown, health)) = entry.health.as_mut().zip(standalone.health(found.id)) {
         shown.runs = health.tests.iter().map(details::run).collect();
@@ -90,7 +90,7 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
         Some(run) => crate::containers::table::has_oom_kills(&run),
         None => entry.exit_code.is_some() && record.history.out_of_memory,
     };
-    let response = v1::InspectContainerAnswer {
+    let response = wire::InspectContainerAnswer {
         out_of_memory,
         container: Some(entry),
         env: record.history.env.iter().chain(unset).cloned().collect(),
@@ -102,7 +102,7 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> v1::InspectCont
 }
 
 /// Gives the container of a task the name and the networks that a user has given it.
-pub(super) fn add_overrides(standalone: &Standalone, shown: &mut v1::ContainerEntry) {
+pub(super) fn add_overrides(standalone: &Standalone, shown: &mut wire::ContainerEntry) {
     if let Some(entry) = standalone.overrides_of(&shown.id) {
         let status = entry.status();
         shown.name.clone_from(&status.record.name);
@@ -122,7 +122,7 @@ fn inherit(container: &mut ContainerSpec, config: &ImageConfig) {
 pub(super) fn add_image_settings(
     standalone: &Standalone,
     found: &Found,
-    response: &mut v1::InspectContainerAnswer,
+    response: &mut wire::InspectContainerAnswer,
 ) {
     let settings = match found {
         Found::Task(run) => standalone.task(run.id()).and_then(|it| it.settings().ok()),
@@ -146,8 +146,8 @@ pub(super) fn add_image_settings(
     *response = details::with_drivers(std::mem::take(response), &standalone.config().volumes);
 }
 
-fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {
-    let mut shown = v1::ContainerMount {
+fn mount(standalone: &Standalone, mount: &Mount) -> wire::ContainerMount {
+    let mut shown = wire::ContainerMount {
         target: mount.target.clone(),
         read_only: mount.read_only,
         ..v1::ContainerMount::default()
@@ -177,9 +177,13 @@ fn mount(standalone: &Standalone, mount: &Mount) -> v1::ContainerMount {
     shown
 }
 
-fn networks(standalone: &Standalone, entry: &Entry, status: &Status) -> Vec<v1::ContainerNetwork> {
+fn networks(
+    standalone: &Standalone,
+    entry: &Entry,
+    status: &Status,
+) -> Vec<wire::ContainerNetwork> {
     let bridges = status.record.spec.options.endpoints.iter().map(|used| {
-        let mut shown = v1::ContainerNetwork {
+        let mut shown = wire::ContainerNetwork {
             id: NetworkId::new(0).to_bytes(),
             name: used.network.clone(),
             aliases: used.aliases.clone(),
@@ -204,7 +208,7 @@ fn networks(standalone: &Standalone, entry: &Entry, status: &Status) -> Vec<v1::
     network(status).into_iter().chain(bridges).collect()
 }
 
-fn network(status: &Status) -> Option<v1::ContainerNetwork> {
+fn network(status: &Status) -> Option<wire::ContainerNetwork> {
     let options = &status.record.spec.options;
     let (id, name) = match &options.network {
         NetworkMode::Predefined(_) if options.is_bridged() => return None,
@@ -212,7 +216,7 @@ fn network(status: &Status) -> Option<v1::ContainerNetwork> {
         NetworkMode::Predefined(network) => (network.id(), network.name()),
         NetworkMode::Container(_) => return None,
     };
-    let mut shown = v1::ContainerNetwork {
+    let mut shown = wire::ContainerNetwork {
         id: id.to_bytes(),
         name: name.to_owned(),
         ..v1::ContainerNetwork::default()

@@ -9,7 +9,7 @@ use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::service::PortBinding;
 use skep_proto::spec::PublishMode;
-use skep_proto::wire::{WireId, v1};
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 
 use super::labels;
@@ -41,9 +41,9 @@ pub(crate) struct Sources {
 pub(super) struct ContainerDetails {
     pub(super) labels: BTreeMap<String, String>,
     pub(super) health: Option<HealthRecord>,
-    pub(super) mounts: Vec<v1::ContainerMount>,
-    pub(super) networks: Vec<v1::ContainerNetwork>,
-    pub(super) ports: Vec<v1::PortBinding>,
+    pub(super) mounts: Vec<wire::ContainerMount>,
+    pub(super) networks: Vec<wire::ContainerNetwork>,
+    pub(super) ports: Vec<wire::PortBinding>,
     /// Its assigned task, while the assignment includes it.
     pub(super) task: Option<Arc<AssignedTask>>,
 }
@@ -72,7 +72,7 @@ impl Sources {
         about
     }
 
-    fn mount(&self, mount: &Mounted) -> Option<v1::ContainerMount> {
+    fn mount(&self, mount: &Mounted) -> Option<wire::ContainerMount> {
         let source = mount.source.as_deref();
         if source.is_some_and(|source| source.starts_with(&self.files)) {
             return None;
@@ -82,7 +82,7 @@ impl Sources {
             "private", "rprivate", "shared", "rshared", "slave", "rslave",
         ];
         let shown = |path: &Path| path.display().to_string();
-        Some(v1::ContainerMount {
+        Some(wire::ContainerMount {
             volume: source
                 .and_then(|source| self.volumes.name_at(source))
                 .unwrap_or_default(),
@@ -100,18 +100,19 @@ impl Sources {
 
 /// Sets the driver of each plugin's volume in the spec of a response: a mount may name the volume alone.
 pub(super) fn with_drivers(
-    mut response: v1::InspectContainerAnswer,
+    mut response: wire::InspectContainerAnswer,
     volumes: &Volumes,
-) -> v1::InspectContainerAnswer {
+) -> wire::InspectContainerAnswer {
     let mounted = response.container.iter().flat_map(|it| &it.mounts);
     let container = response.spec.as_mut().and_then(|it| it.container.as_mut());
     for mount in container.into_iter().flat_map(|it| &mut it.mounts) {
-        let is_same = |it: &&v1::ContainerMount| Path::new(&it.target) == Path::new(&mount.target);
+        let is_same =
+            |it: &&wire::ContainerMount| Path::new(&it.target) == Path::new(&mount.target);
         if let Some(found) = mounted
             .clone()
             .find(is_same)
             .filter(|it| !it.volume.is_empty())
-            && let Some(v1::mount::Source::Volume(volume)) = &mut mount.source
+            && let Some(wire::mount::Source::Volume(volume)) = &mut mount.source
             && let Some(plugin) = volumes.plugin_name(&found.volume)
         {
             volume.driver = Some(plugin);
@@ -120,12 +121,12 @@ pub(super) fn with_drivers(
     response
 }
 
-fn networks(assignment: &Assignment, task: &AssignedTask) -> Vec<v1::ContainerNetwork> {
+fn networks(assignment: &Assignment, task: &AssignedTask) -> Vec<wire::ContainerNetwork> {
     let view = &assignment.view.networks;
     let network = |id| view.iter().find(|network| network.id == id);
     let shown = task.attachments.iter().map(|at| {
         let network = network(at.network);
-        v1::ContainerNetwork {
+        wire::ContainerNetwork {
             id: at.network.to_bytes(),
             name: network.map_or_else(|| at.network.to_string(), |it| it.name.clone()),
             address: at.address.to_string(),
@@ -139,7 +140,7 @@ fn networks(assignment: &Assignment, task: &AssignedTask) -> Vec<v1::ContainerNe
 }
 
 /// Returns the task's host-mode ports.
-fn ports(assignment: &Assignment, task: &AssignedTask) -> Vec<v1::PortBinding> {
+fn ports(assignment: &Assignment, task: &AssignedTask) -> Vec<wire::PortBinding> {
     let own = assignment.view.ports.iter();
     let own = own.filter(|port| port.service == task.service && port.mode == PublishMode::Host);
     let bindings = own.map(|port| PortBinding {
@@ -152,13 +153,13 @@ fn ports(assignment: &Assignment, task: &AssignedTask) -> Vec<v1::PortBinding> {
 }
 
 /// Converts a health status, without the check results.
-pub(super) fn health(checkup: &HealthRecord) -> v1::ContainerHealth {
+pub(super) fn health(checkup: &HealthRecord) -> wire::ContainerHealth {
     let condition = match checkup.condition {
-        Condition::Starting => v1::HealthCondition::Starting,
-        Condition::Healthy => v1::HealthCondition::Healthy,
-        Condition::Unhealthy => v1::HealthCondition::Unhealthy,
+        Condition::Starting => wire::HealthCondition::Starting,
+        Condition::Healthy => wire::HealthCondition::Healthy,
+        Condition::Unhealthy => wire::HealthCondition::Unhealthy,
     };
-    v1::ContainerHealth {
+    wire::ContainerHealth {
         condition: condition.into(),
         failing: checkup.failing,
         runs: Vec::new(),
@@ -166,8 +167,8 @@ pub(super) fn health(checkup: &HealthRecord) -> v1::ContainerHealth {
 }
 
 /// Converts one health check result.
-pub(super) fn run(test: &CheckRun) -> v1::HealthRun {
-    v1::HealthRun {
+pub(super) fn run(test: &CheckRun) -> wire::HealthRun {
+    wire::HealthRun {
         began_ms: test.began.unix_millis(),
         ended_ms: test.ended.unix_millis(),
         code: test.code,

@@ -5,7 +5,7 @@ use std::sync::Weak;
 use skep_netd::{LinuxKernel, NetError, Netd, ProbePlan, firewall};
 use skep_proto::error::with_causes;
 use skep_proto::ids::NodeId;
-use skep_proto::wire::{self, WireError, WireId, v1};
+use skep_proto::wire::{self, WireError, WireId};
 use tonic::Status;
 
 /// Runs the phases of network diagnoses. An open connection must not keep a stopped worker's ports bound, so the
@@ -17,22 +17,22 @@ impl Diagnosis {
     pub(super) async fn run(
         &self,
         me: NodeId,
-        request: v1::DiagnoseNetworkRequest,
-    ) -> Result<v1::DiagnoseNetworkAnswer, Status> {
+        request: wire::DiagnoseNetworkRequest,
+    ) -> Result<wire::DiagnoseNetworkAnswer, Status> {
         let failed = |error: NetError| Status::failed_precondition(with_causes(&error));
         let netd = self
             .0
             .upgrade()
             .ok_or_else(|| Status::unavailable("this node is stopping"))?;
-        let mut response = v1::DiagnoseNetworkAnswer::default();
+        let mut response = wire::DiagnoseNetworkAnswer::default();
         match request.phase() {
-            v1::DiagnosisPhase::Listen => {
+            wire::DiagnosisPhase::Listen => {
                 let plan =
                     plan(request).map_err(|error| Status::invalid_argument(error.to_string()))?;
                 netd.listen_for_probes(me, &plan).await.map_err(failed)?;
             }
-            v1::DiagnosisPhase::Send => netd.send_probes(request.run).await.map_err(failed)?,
-            v1::DiagnosisPhase::Collect => {
+            wire::DiagnosisPhase::Send => netd.send_probes(request.run).await.map_err(failed)?,
+            wire::DiagnosisPhase::Collect => {
                 let results = netd.collect_probes(request.run).await.map_err(failed)?;
                 response.sent = results.sent;
                 response.wireguard_blocked = results
@@ -50,10 +50,10 @@ impl Diagnosis {
                 let fault = results.fault.map(|cause| (cause, fix.to_owned()));
                 let problems = fault.into_iter().chain(blocked_forwarding().await);
                 response.problems = problems
-                    .map(|(cause, fix)| v1::NetworkProblem { cause, fix })
+                    .map(|(cause, fix)| wire::NetworkProblem { cause, fix })
                     .collect();
             }
-            v1::DiagnosisPhase::Unspecified => {
+            wire::DiagnosisPhase::Unspecified => {
                 return Err(Status::invalid_argument("phase: the field is missing"));
             }
         }
@@ -61,7 +61,7 @@ impl Diagnosis {
     }
 }
 
-fn plan(request: v1::DiagnoseNetworkRequest) -> Result<ProbePlan, WireError> {
+fn plan(request: wire::DiagnoseNetworkRequest) -> Result<ProbePlan, WireError> {
     Ok(ProbePlan {
         run: request.run,
         nodes: wire::list(request.nodes, "nodes")?,

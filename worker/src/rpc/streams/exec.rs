@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
@@ -26,15 +26,17 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 /// Timeout for the first message.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(super) type Sender = mpsc::Sender<Result<v1::ExecOutput, Status>>;
+pub(super) type Sender = mpsc::Sender<Result<wire::ExecOutput, Status>>;
 
 /// Reads the start message, which must come first.
-pub(super) async fn first(input: &mut Streaming<v1::ExecInput>) -> Result<v1::ExecStart, Status> {
+pub(super) async fn first(
+    input: &mut Streaming<wire::ExecInput>,
+) -> Result<wire::ExecStart, Status> {
     let message = tokio::time::timeout(START_TIMEOUT, input.message()).await;
     let message = message
         .map_err(|_| Status::deadline_exceeded("timed out waiting for the exec start message"))??;
     match message.and_then(|message| message.what) {
-        Some(v1::exec_input::What::Start(start)) => Ok(start),
+        Some(wire::exec_input::What::Start(start)) => Ok(start),
         _ => Err(Status::invalid_argument(
             "the first exec message is not a start message",
         )),
@@ -44,16 +46,16 @@ pub(super) async fn first(input: &mut Streaming<v1::ExecInput>) -> Result<v1::Ex
 /// Starts the requested process and streams its output. If it `follows` a detached process, it sends its exit too.
 pub(super) fn begin(
     container: Container,
-    start: v1::ExecStart,
-    input: Streaming<v1::ExecInput>,
+    start: wire::ExecStart,
+    input: Streaming<wire::ExecInput>,
     follows: bool,
-) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+) -> Result<ResponseStream<wire::ExecOutput>, Status> {
     let plan = plan(start)?;
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
     tokio::spawn(async move {
         match container.exec(&plan).await {
             Ok(process) => {
-                let started = v1::exec_output::What::Started(v1::ExecNothing {});
+                let started = wire::exec_output::What::Started(wire::ExecNothing {});
                 if plan.streams == Streams::Detached && !follows {
                     send_output(&sender, started).await;
                 } else if send_output(&sender, started).await {
@@ -66,15 +68,15 @@ pub(super) fn begin(
                     _ => 125,
                 };
                 let reason = with_causes(&error);
-                let failure = v1::ExecFailure { code, reason };
-                send_output(&sender, v1::exec_output::What::Failure(failure)).await;
+                let failure = wire::ExecFailure { code, reason };
+                send_output(&sender, wire::exec_output::What::Failure(failure)).await;
             }
         }
     });
     Ok(ResponseStream::new(receiver))
 }
 
-fn plan(start: v1::ExecStart) -> Result<ExecPlan, Status> {
+fn plan(start: wire::ExecStart) -> Result<ExecPlan, Status> {
     let streams = match (start.terminal, start.interactive, start.detach) {
         (_, _, true) => Streams::Detached,
         (Some(size), ..) => Streams::Terminal(terminal_size(&size)?),
@@ -95,7 +97,7 @@ fn plan(start: v1::ExecStart) -> Result<ExecPlan, Status> {
     })
 }
 
-pub(super) fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Status> {
+pub(super) fn terminal_size(size: &wire::TerminalSize) -> Result<TerminalSize, Status> {
     let number = |number: u32| {
         u16::try_from(number)
             .map_err(|_| Status::invalid_argument("the terminal size is too large"))
@@ -107,8 +109,8 @@ pub(super) fn terminal_size(size: &v1::TerminalSize) -> Result<TerminalSize, Sta
 }
 
 /// Sends a message. Returns false if the client is gone.
-pub(super) async fn send_output(sender: &Sender, what: v1::exec_output::What) -> bool {
-    let output = v1::ExecOutput { what: Some(what) };
+pub(super) async fn send_output(sender: &Sender, what: wire::exec_output::What) -> bool {
+    let output = wire::ExecOutput { what: Some(what) };
     sender.send(Ok(output)).await.is_ok()
 }
 
@@ -121,8 +123,8 @@ enum ClientExit {
 }
 
 /// Relays a process's streams until it exits. If the client disconnects, the process is dropped, which kills it.
-async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &Sender) {
-    use v1::exec_output::What;
+async fn serve(mut process: Process, input: Streaming<wire::ExecInput>, sender: &Sender) {
+    use wire::exec_output::What;
     let control = process.control.clone();
     let (output, errors) = (process.output.take(), process.errors.take());
     let asking = take(input, process.input.take(), control.clone());
@@ -136,7 +138,7 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
     tokio::pin!(code);
     let detached = tokio::select! {
         code = &mut code => {
-            send_output(sender, What::Exit(v1::ExecExit { code })).await;
+            send_output(sender, What::Exit(wire::ExecExit { code })).await;
             false
         }
         asked = &mut asking => matches!(asked, ClientExit::Detached),
@@ -144,7 +146,7 @@ async fn serve(mut process: Process, input: Streaming<v1::ExecInput>, sender: &S
     };
     if detached {
         // Confirm the detach, so that the client stops waiting for the exit.
-        send_output(sender, What::Started(v1::ExecNothing {})).await;
+        send_output(sender, What::Started(wire::ExecNothing {})).await;
         // Further output is discarded without blocking the process: sending fails at once.
         code.await;
     }
@@ -157,7 +159,7 @@ pub(super) async fn copy(
     from: Option<Reader>,
     sender: &Sender,
     lingers: impl Future<Output = ()>,
-    what: fn(Vec<u8>) -> v1::exec_output::What,
+    what: fn(Vec<u8>) -> wire::exec_output::What,
 ) {
     let Some(mut from) = from else { return };
     let mut chunk = vec![0; CHUNK];
@@ -188,11 +190,11 @@ pub(super) async fn copy(
 
 /// Handles the client's messages until it disconnects or detaches.
 async fn take(
-    mut input: Streaming<v1::ExecInput>,
+    mut input: Streaming<wire::ExecInput>,
     mut to: Option<Writer>,
     control: ProcessControl,
 ) -> ClientExit {
-    use v1::exec_input::What;
+    use wire::exec_input::What;
     loop {
         let message = match input.message().await {
             Ok(Some(message)) => message,
@@ -229,7 +231,7 @@ async fn take(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use v1::exec_output::What;
+    use wire::exec_output::What;
 
     #[tokio::test]
     async fn output_left_in_the_pipe_reaches_a_slow_reader() {

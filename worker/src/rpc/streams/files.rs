@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use futures_util::{StreamExt, stream};
 use skep_fs::archive::{Mounts, Owners, Root};
 use skep_image::Decompressor;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use skep_runtime::bundle::{IdMap, IdRange};
 use skep_runtime::runtime::Container;
 use tokio::sync::mpsc;
@@ -28,13 +28,13 @@ const MAGIC_LEN: u64 = 6;
 
 type Work<T> = Box<dyn FnOnce(&Root, &Container) -> io::Result<T> + Send>;
 
-struct Chunks(mpsc::Sender<Result<v1::ArchiveChunk, Status>>);
+struct Chunks(mpsc::Sender<Result<wire::ArchiveChunk, Status>>);
 
 impl Write for Chunks {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = &bytes[..bytes.len().min(CHUNK)];
         let bytes = part.to_vec().into();
-        let sent = self.0.blocking_send(Ok(v1::ArchiveChunk { bytes }));
+        let sent = self.0.blocking_send(Ok(wire::ArchiveChunk { bytes }));
         sent.map(|()| part.len())
             .map_err(|_| io::ErrorKind::BrokenPipe.into())
     }
@@ -108,19 +108,19 @@ impl StandaloneService {
 }
 
 #[tonic::async_trait]
-impl v1::container_files_server::ContainerFiles for StandaloneService {
-    type ReadPathStream = ResponseStream<v1::ArchiveChunk>;
-    type ListChangesStream = stream::BoxStream<'static, Result<v1::FileChanges, Status>>;
+impl wire::container_files_server::ContainerFiles for StandaloneService {
+    type ReadPathStream = ResponseStream<wire::ArchiveChunk>;
+    type ListChangesStream = stream::BoxStream<'static, Result<wire::FileChanges, Status>>;
 
     async fn stat_path(
         &self,
-        request: Request<v1::ContainerPath>,
-    ) -> Result<Response<v1::PathInfo>, Status> {
-        let v1::ContainerPath { reference, path } = request.into_inner();
-        let work: Work<v1::PathInfo> = Box::new(move |root, _| {
+        request: Request<wire::ContainerPath>,
+    ) -> Result<Response<wire::PathInfo>, Status> {
+        let wire::ContainerPath { reference, path } = request.into_inner();
+        let work: Work<wire::PathInfo> = Box::new(move |root, _| {
             let stat = root.stat(Path::new(&path))?;
             let target = root.link_target(Path::new(&path)).unwrap_or_default();
-            Ok(v1::PathInfo {
+            Ok(wire::PathInfo {
                 mode: stat.st_mode,
                 size: u64::try_from(stat.st_size).unwrap_or(0),
                 modified_s: stat.st_mtime,
@@ -132,10 +132,10 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
 
     async fn read_path(
         &self,
-        request: Request<v1::ReadPathRequest>,
-    ) -> Result<Response<ResponseStream<v1::ArchiveChunk>>, Status> {
+        request: Request<wire::ReadPathRequest>,
+    ) -> Result<Response<ResponseStream<wire::ArchiveChunk>>, Status> {
         let request = request.into_inner();
-        let v1::ContainerPath { reference, path } = request.source.unwrap_or_default();
+        let wire::ContainerPath { reference, path } = request.source.unwrap_or_default();
         let mounts = if request.without_mounts {
             Mounts::Without
         } else {
@@ -157,20 +157,20 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
 
     async fn write_path(
         &self,
-        request: Request<Streaming<v1::WritePathRequest>>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<Streaming<wire::WritePathRequest>>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         let mut input = request.into_inner();
         let mut first = input.message().await?.unwrap_or_default();
         let owners = first.owners();
-        let v1::ContainerPath { reference, path } = first.directory.take().unwrap_or_default();
+        let wire::ContainerPath { reference, path } = first.directory.take().unwrap_or_default();
         let chunks = stream::iter([Ok(first)]).chain(input).map(chunk_of).boxed();
         let mut upload = SyncIoBridge::new(StreamReader::new(chunks));
         let work: Work<()> = Box::new(move |root, run| {
             let owners = match (owners, run.began_as()) {
                 // As in Docker, a container without a user keeps the owners of the archive.
-                (v1::FileOwners::Unspecified, _)
-                | (v1::FileOwners::ContainerUser, Some((_, 0, 0))) => Owners::Archive,
-                (v1::FileOwners::ContainerUser, Some((_, user, group))) => {
+                (wire::FileOwners::Unspecified, _)
+                | (wire::FileOwners::ContainerUser, Some((_, 0, 0))) => Owners::Archive,
+                (wire::FileOwners::ContainerUser, Some((_, user, group))) => {
                     Owners::Fixed(user, group)
                 }
                 _ => Owners::Fixed(0, 0),
@@ -182,23 +182,24 @@ impl v1::container_files_server::ContainerFiles for StandaloneService {
             })
         });
         self.on_files(&reference, work).await?;
-        Ok(Response::new(v1::ExecNothing {}))
+        Ok(Response::new(wire::ExecNothing {}))
     }
 
     async fn list_changes(
         &self,
-        request: Request<v1::InspectContainerRequest>,
-    ) -> Result<Response<stream::BoxStream<'static, Result<v1::FileChanges, Status>>>, Status> {
+        request: Request<wire::InspectContainerRequest>,
+    ) -> Result<Response<stream::BoxStream<'static, Result<wire::FileChanges, Status>>>, Status>
+    {
         let container = self.container(&request, &request.get_ref().reference)?;
         let found = container.changes().await?;
-        let changes = found.into_iter().map(|(path, kind)| v1::FileChange {
+        let changes = found.into_iter().map(|(path, kind)| wire::FileChange {
             path: path.to_string_lossy().into_owned(),
             kind: kind as u32,
         });
         let messages = stream::iter(changes).chunks(CHANGES);
         Ok(Response::new(
             messages
-                .map(|changes| Ok(v1::FileChanges { changes }))
+                .map(|changes| Ok(wire::FileChanges { changes }))
                 .boxed(),
         ))
     }
@@ -233,6 +234,6 @@ fn decompressed(
     })
 }
 
-fn chunk_of(message: Result<v1::WritePathRequest, Status>) -> io::Result<bytes::Bytes> {
+fn chunk_of(message: Result<wire::WritePathRequest, Status>) -> io::Result<bytes::Bytes> {
     message.map(|it| it.bytes.into()).map_err(io::Error::other)
 }

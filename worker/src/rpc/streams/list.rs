@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use skep_proto::ids::NodeId;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::container_act_request::What;
+use skep_proto::wire;
+use skep_proto::wire::container_act_request::What;
 
 use super::details::{self, ContainerDetails, Sources};
 use crate::containers::table::{Containers, NAME};
@@ -16,7 +16,7 @@ use skep_runtime::runtime::{Container, State};
 pub(super) async fn entries(
     containers: Vec<Container>,
     sources: &Sources,
-) -> Vec<v1::ContainerEntry> {
+) -> Vec<wire::ContainerEntry> {
     let mut entries = Vec::with_capacity(containers.len());
     for container in containers {
         let about = sources.about(&container);
@@ -35,14 +35,14 @@ pub(super) fn name(container: &Container) -> String {
 pub(super) async fn inspect(
     container: &Container,
     sources: &Sources,
-) -> v1::InspectContainerAnswer {
+) -> wire::InspectContainerAnswer {
     let about = sources.about(container);
     let spec = about
         .task
         .as_ref()
-        .map(|task| v1::TaskSpec::from(&*task.spec));
+        .map(|task| wire::TaskSpec::from(&*task.spec));
     let tests = about.health.iter().flat_map(|health| &health.tests);
-    let runs: Vec<v1::HealthRun> = tests.map(details::run).collect();
+    let runs: Vec<wire::HealthRun> = tests.map(details::run).collect();
     let mut entry = entry(container, about).await;
     if let Some(health) = &mut entry.health {
         health.runs = runs;
@@ -51,7 +51,7 @@ pub(super) async fn inspect(
         || (String::new(), String::new()),
         |(workdir, uid, gid)| (workdir.display().to_string(), format!("{uid}:{gid}")),
     );
-    let response = v1::InspectContainerAnswer {
+    let response = wire::InspectContainerAnswer {
         container: Some(entry),
         spec,
         env: container.env().to_vec(),
@@ -67,18 +67,18 @@ fn millis(at: SystemTime) -> u64 {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-async fn entry(container: &Container, about: ContainerDetails) -> v1::ContainerEntry {
+async fn entry(container: &Container, about: ContainerDetails) -> wire::ContainerEntry {
     let ended = container.ended();
     let state = match &ended {
-        Some(_) => v1::ContainerState::Exited,
-        None if container.group().is_frozen() => v1::ContainerState::Paused,
+        Some(_) => wire::ContainerState::Exited,
+        None if container.group().is_frozen() => wire::ContainerState::Paused,
         None => match container.state().await {
-            Ok(State::Created) => v1::ContainerState::Created,
-            Ok(State::Ended(_)) => v1::ContainerState::Exited,
-            Ok(State::Running) | Err(_) => v1::ContainerState::Running,
+            Ok(State::Created) => wire::ContainerState::Created,
+            Ok(State::Ended(_)) => wire::ContainerState::Exited,
+            Ok(State::Running) | Err(_) => wire::ContainerState::Running,
         },
     };
-    v1::ContainerEntry {
+    wire::ContainerEntry {
         id: container.id().to_owned(),
         name: name(container),
         labels: about.labels,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use skep_proto::log::LogRetention;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
@@ -23,7 +23,7 @@ pub(super) const RECORDS: usize = 64;
 /// daemon's thread pool.
 const MAX_READERS: usize = 512;
 
-type Sender = mpsc::Sender<Result<v1::ContainerLogs, Status>>;
+type Sender = mpsc::Sender<Result<wire::ContainerLogs, Status>>;
 
 /// Limits the number of concurrent log readers.
 #[derive(Clone, Debug)]
@@ -104,8 +104,8 @@ impl LogFile {
 pub(super) fn send(
     readers: &Readers,
     log: LogFile,
-    range: &v1::LogRange,
-) -> Result<ResponseStream<v1::ContainerLogs>, Status> {
+    range: &wire::LogRange,
+) -> Result<ResponseStream<wire::ContainerLogs>, Status> {
     let wanted = *range;
     readers.spawn(move |sender| {
         read(&log, self::range(&wanted), wanted.follow, sender).map_err(|error| {
@@ -114,7 +114,7 @@ pub(super) fn send(
     })
 }
 
-pub(super) fn range(range: &v1::LogRange) -> Range {
+pub(super) fn range(range: &wire::LogRange) -> Range {
     let at = |nanos: Option<u64>| nanos.map(|nanos| UNIX_EPOCH + Duration::from_nanos(nanos));
     Range {
         tail: range.tail,
@@ -135,7 +135,7 @@ fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::
         match reader.read_on()? {
             Next::Records(records) => {
                 for part in records.chunks(RECORDS) {
-                    let response = v1::ContainerLogs {
+                    let response = wire::ContainerLogs {
                         records: part.iter().map(record).collect(),
                         caught_up: false,
                     };
@@ -151,7 +151,7 @@ fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::
         }
         if !caught_up {
             caught_up = true;
-            let response = v1::ContainerLogs {
+            let response = wire::ContainerLogs {
                 records: Vec::new(),
                 caught_up,
             };
@@ -166,12 +166,12 @@ fn read(log: &LogFile, range: Range, follow: bool, sender: &Sender) -> std::io::
     }
 }
 
-pub(super) fn record(record: &Record) -> v1::LogRecord {
+pub(super) fn record(record: &Record) -> wire::LogRecord {
     let stream = match record.stream {
-        Stream::Output => v1::OutputStream::Stdout,
-        Stream::Errors => v1::OutputStream::Stderr,
+        Stream::Output => wire::OutputStream::Stdout,
+        Stream::Errors => wire::OutputStream::Stderr,
     };
-    v1::LogRecord {
+    wire::LogRecord {
         source: 0,
         at_ns: nanos(record.at),
         stream: stream.into(),

@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use nix::sched::{CloneFlags, setns};
 use skep_proto::limits::TEXT;
 use skep_proto::validate;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio::sync::{Semaphore, mpsc};
 use tonic::Status;
 
@@ -25,7 +25,7 @@ const MAX_TARGETS: usize = 16;
 /// Results buffered for a slow reader.
 const QUEUE_LEN: usize = 256;
 
-type ResultSender = mpsc::Sender<Result<v1::Probed, Status>>;
+type ResultSender = mpsc::Sender<Result<wire::Probed, Status>>;
 
 /// Limits the number of running probes.
 #[derive(Clone, Debug)]
@@ -41,9 +41,9 @@ impl Probes {
     /// Probes until the client disconnects or the container exits.
     pub(super) fn begin(
         &self,
-        message: v1::ProbeRequest,
+        message: wire::ProbeRequest,
         inside: Option<Container>,
-    ) -> Result<ResponseStream<v1::Probed>, Status> {
+    ) -> Result<ResponseStream<wire::Probed>, Status> {
         let (place, pace) = read(message)?;
         let turn = Arc::clone(&self.0).try_acquire_owned();
         let turn = turn.map_err(|_| {
@@ -100,7 +100,7 @@ fn ask(
     })
 }
 
-fn read(message: v1::ProbeRequest) -> Result<(ProbeEndpoint, ProbeTiming), Status> {
+fn read(message: wire::ProbeRequest) -> Result<(ProbeEndpoint, ProbeTiming), Status> {
     if !(1..=MAX_RATE).contains(&message.rate) {
         return Err(Status::invalid_argument(format!(
             "rate: it must be from 1 to {MAX_RATE}"

@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tonic::Status;
 
 use skep_runtime::bundle::{IdMap, RootSource, User};
@@ -12,7 +12,7 @@ use skep_runtime::runtime::Container;
 const TICK: u64 = 10;
 
 /// Lists a container's processes, ordered by their PIDs on the node.
-pub(super) async fn of(container: Container) -> Result<Vec<v1::ContainerProcess>, Status> {
+pub(super) async fn of(container: Container) -> Result<Vec<wire::ContainerProcess>, Status> {
     let looked = tokio::task::spawn_blocking(move || {
         let root = RootSource::Directory(
             format!("/proc/{}/root", container.pid().unwrap_or_default()).into(),
@@ -47,7 +47,7 @@ fn process(
     root: &RootSource,
     ids: Option<IdMap>,
     beginning: u64,
-) -> Option<v1::ContainerProcess> {
+) -> Option<wire::ContainerProcess> {
     let read = |file: &str| std::fs::read_to_string(format!("/proc/{pid}/{file}")).ok();
     let stat = read("stat")?;
     // The name is in parentheses and may contain any character.
@@ -77,7 +77,7 @@ fn process(
         line.split_whitespace().nth(1)?.parse::<u32>().ok()
     });
     let uid = uid.map(|uid| ids.and_then(|it| it.users.to_container(uid)).unwrap_or(uid));
-    Some(v1::ContainerProcess {
+    Some(wire::ContainerProcess {
         user: uid.map_or_else(String::new, |uid| User::name(root, uid)),
         pid,
         parent: number(1).and_then(|parent| i32::try_from(parent).ok())?,

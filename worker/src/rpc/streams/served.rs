@@ -2,8 +2,8 @@
 //!
 //! The cluster port has no [`crate::standalone::Standalone`], and so none of its handles.
 
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::container_act_request::What;
+use skep_proto::wire;
+use skep_proto::wire::container_act_request::What;
 use tonic::Status;
 
 use super::logs::LogFile;
@@ -30,7 +30,7 @@ impl Served<'_> {
     pub(super) async fn inspect(
         &self,
         with_image_settings: bool,
-    ) -> Result<v1::InspectContainerAnswer, Status> {
+    ) -> Result<wire::InspectContainerAnswer, Status> {
         let server = self.server;
         let mut details = match &self.found {
             Found::Task(container) => list::inspect(container, server.sources()?).await,

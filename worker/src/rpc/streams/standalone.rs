@@ -6,7 +6,7 @@ use skep_proto::engine_api;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::{Restart, StandaloneSpec};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -51,15 +51,15 @@ impl From<Error> for Status {
     }
 }
 
-fn stop_options(request: &v1::StopContainerRequest) -> StopOptions {
+fn stop_options(request: &wire::StopContainerRequest) -> StopOptions {
     StopOptions {
         signal: request.signal,
         timeout: request.timeout_ms.map(Duration::from_millis),
     }
 }
 
-fn started(result: Result<bool, Error>) -> Result<Response<v1::StartContainerAnswer>, Status> {
-    let mut answer = v1::StartContainerAnswer::default();
+fn started(result: Result<bool, Error>) -> Result<Response<wire::StartContainerAnswer>, Status> {
+    let mut answer = wire::StartContainerAnswer::default();
     match result {
         Ok(is_new) => answer.was_running = !is_new,
         Err(error @ Error::Failed(_)) => answer.failure = Some(attach::failure(&error)),
@@ -68,22 +68,22 @@ fn started(result: Result<bool, Error>) -> Result<Response<v1::StartContainerAns
     Ok(Response::new(answer))
 }
 
-fn done(result: Result<(), Error>) -> Result<Response<v1::ExecNothing>, Status> {
+fn done(result: Result<(), Error>) -> Result<Response<wire::ExecNothing>, Status> {
     result?;
-    Ok(Response::new(v1::ExecNothing {}))
+    Ok(Response::new(wire::ExecNothing {}))
 }
 
 #[tonic::async_trait]
-impl v1::standalone_server::Standalone for StandaloneService {
-    type WaitStream = ResponseStream<v1::ExecExit>;
-    type AttachStream = ResponseStream<v1::ExecOutput>;
-    type EventsStream = ResponseStream<v1::ContainerEvent>;
+impl wire::standalone_server::Standalone for StandaloneService {
+    type WaitStream = ResponseStream<wire::ExecExit>;
+    type AttachStream = ResponseStream<wire::ExecOutput>;
+    type EventsStream = ResponseStream<wire::ContainerEvent>;
 
     async fn create(
         &self,
-        request: Request<v1::CreateContainerRequest>,
-    ) -> Result<Response<v1::CreateContainerAnswer>, Status> {
-        let v1::CreateContainerRequest {
+        request: Request<wire::CreateContainerRequest>,
+    ) -> Result<Response<wire::CreateContainerAnswer>, Status> {
+        let wire::CreateContainerRequest {
             name,
             spec,
             platform,
@@ -97,30 +97,30 @@ impl v1::standalone_server::Standalone for StandaloneService {
             engine.create(name, spec, &of_tasks, platform).await
         });
         let id = id.await?.to_string();
-        Ok(Response::new(v1::CreateContainerAnswer { id }))
+        Ok(Response::new(wire::CreateContainerAnswer { id }))
     }
 
     async fn start(
         &self,
-        request: Request<v1::StartContainerRequest>,
-    ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        request: Request<wire::StartContainerRequest>,
+    ) -> Result<Response<wire::StartContainerAnswer>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         started(container.start().await)
     }
 
     async fn stop(
         &self,
-        request: Request<v1::StopContainerRequest>,
-    ) -> Result<Response<v1::StopContainerAnswer>, Status> {
+        request: Request<wire::StopContainerRequest>,
+    ) -> Result<Response<wire::StopContainerAnswer>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let was_running = container.stop(stop_options(request.get_ref())).await?;
-        Ok(Response::new(v1::StopContainerAnswer { was_running }))
+        Ok(Response::new(wire::StopContainerAnswer { was_running }))
     }
 
     async fn restart(
         &self,
-        request: Request<v1::StopContainerRequest>,
-    ) -> Result<Response<v1::StartContainerAnswer>, Status> {
+        request: Request<wire::StopContainerRequest>,
+    ) -> Result<Response<wire::StartContainerAnswer>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let restarted = container.restart(stop_options(request.get_ref())).await;
         started(restarted.map(|()| true))
@@ -128,8 +128,8 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn remove(
         &self,
-        request: Request<v1::RemoveContainerRequest>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<wire::RemoveContainerRequest>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let request = request.into_inner();
         done(container.remove(request.force, request.volumes).await)
@@ -137,16 +137,16 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn rename(
         &self,
-        request: Request<v1::RenameContainerRequest>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<wire::RenameContainerRequest>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         done(container.rename(request.into_inner().name).await)
     }
 
     async fn update(
         &self,
-        request: Request<v1::UpdateContainerRequest>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<wire::UpdateContainerRequest>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
         let restart = (!request.restart.is_empty()).then(|| request.restart.parse::<Restart>());
@@ -163,14 +163,14 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn wait(
         &self,
-        request: Request<v1::WaitContainerRequest>,
-    ) -> Result<Response<ResponseStream<v1::ExecExit>>, Status> {
+        request: Request<wire::WaitContainerRequest>,
+    ) -> Result<Response<ResponseStream<wire::ExecExit>>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let reached = container.wait(request.get_ref().condition());
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             tokio::select! {
-                code = reached => drop(sender.send(Ok(v1::ExecExit { code })).await),
+                code = reached => drop(sender.send(Ok(wire::ExecExit { code })).await),
                 () = sender.closed() => {}
             }
         });
@@ -179,8 +179,8 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn attach(
         &self,
-        request: Request<Streaming<v1::ExecInput>>,
-    ) -> Result<Response<ResponseStream<v1::ExecOutput>>, Status> {
+        request: Request<Streaming<wire::ExecInput>>,
+    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
         let access = access(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
@@ -193,12 +193,12 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn commit(
         &self,
-        request: Request<v1::CommitContainerRequest>,
-    ) -> Result<Response<v1::Image>, Status> {
+        request: Request<wire::CommitContainerRequest>,
+    ) -> Result<Response<wire::Image>, Status> {
         let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
         let image = container?.commit(request).await?;
-        Ok(Response::new(v1::Image {
+        Ok(Response::new(wire::Image {
             digest: image.digest.0.to_vec(),
             size: image.size,
             ..v1::Image::default()
@@ -207,8 +207,8 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn events(
         &self,
-        request: Request<v1::ContainerEventsRequest>,
-    ) -> Result<Response<ResponseStream<v1::ContainerEvent>>, Status> {
+        request: Request<wire::ContainerEventsRequest>,
+    ) -> Result<Response<ResponseStream<wire::ContainerEvent>>, Status> {
         let with_tasks = engine_api::is_caller(&request);
         let request = request.into_inner();
         let (mut events, until) = (self.0.subscribe(request.since_ns), request.until_ns);
@@ -242,15 +242,15 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn record_event(
         &self,
-        request: Request<v1::ContainerEvent>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<wire::ContainerEvent>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         done(self.0.record(request.get_ref()))
     }
 
     async fn get_task(
         &self,
-        request: Request<v1::InspectContainerRequest>,
-    ) -> Result<Response<v1::TaskEntry>, Status> {
+        request: Request<wire::InspectContainerRequest>,
+    ) -> Result<Response<wire::TaskEntry>, Status> {
         let reference = request.into_inner().reference;
         let missing = || {
             Status::not_found(format!(
@@ -264,8 +264,8 @@ impl v1::standalone_server::Standalone for StandaloneService {
 
     async fn resize(
         &self,
-        request: Request<v1::ResizeContainerRequest>,
-    ) -> Result<Response<v1::ExecNothing>, Status> {
+        request: Request<wire::ResizeContainerRequest>,
+    ) -> Result<Response<wire::ExecNothing>, Status> {
         let container = self.container(&request, &request.get_ref().reference);
         let request = request.into_inner();
         let size = exec::terminal_size(&request.size.unwrap_or_default())?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
 
@@ -25,9 +25,9 @@ type CpuSamples = BTreeMap<String, (Duration, Instant)>;
 /// the counters but no CPU percentage.
 pub(super) fn send(
     containers: Lookup,
-    request: v1::ContainerStatsRequest,
+    request: wire::ContainerStatsRequest,
     is_immediate: bool,
-) -> ResponseStream<v1::ContainerStatsAnswer> {
+) -> ResponseStream<wire::ContainerStatsAnswer> {
     let (sender, receiver) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut pace = tokio::time::interval(if request.once {
@@ -67,8 +67,8 @@ fn wanted(containers: &Lookup, references: &[String]) -> Vec<Container> {
     all.into_iter().filter(runs).collect()
 }
 
-fn sample(containers: &[Container], last: CpuSamples) -> (v1::ContainerStatsAnswer, CpuSamples) {
-    let (mut now, mut response) = (CpuSamples::new(), v1::ContainerStatsAnswer::default());
+fn sample(containers: &[Container], last: CpuSamples) -> (wire::ContainerStatsAnswer, CpuSamples) {
+    let (mut now, mut response) = (CpuSamples::new(), wire::ContainerStatsAnswer::default());
     let machine = machine_memory();
     for container in containers {
         let usage = container.group().usage();
@@ -86,9 +86,14 @@ fn sample(containers: &[Container], last: CpuSamples) -> (v1::ContainerStatsAnsw
     (response, now)
 }
 
-fn figures(container: &Container, usage: &Usage, percent: f64, machine: u64) -> v1::ContainerStats {
+fn figures(
+    container: &Container,
+    usage: &Usage,
+    percent: f64,
+    machine: u64,
+) -> wire::ContainerStats {
     let (received, sent) = container.pid().map_or((0, 0), network);
-    v1::ContainerStats {
+    wire::ContainerStats {
         id: container.id().to_owned(),
         name: list::name(container),
         cpu_percent: percent,

@@ -9,9 +9,9 @@ use std::sync::{Arc, Weak};
 use futures_util::{StreamExt, TryStreamExt};
 use skep_proto::image::RegistryAuth;
 use skep_proto::spec::ContainerSpec;
-use skep_proto::wire::v1::container_files_server::ContainerFiles;
-use skep_proto::wire::v2::node_tasks_server::NodeTasks;
-use skep_proto::wire::{self, v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::container_files_server::ContainerFiles;
+use skep_proto::wire::node_tasks_server::NodeTasks;
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -34,8 +34,8 @@ pub(crate) struct TaskServer {
 impl NodeTasks for TaskServer {
     async fn attach(
         &self,
-        request: Request<Streaming<v1::ExecInput>>,
-    ) -> RpcResult<BoxStream<v1::ExecOutput>> {
+        request: Request<Streaming<wire::ExecInput>>,
+    ) -> RpcResult<BoxStream<wire::ExecOutput>> {
         self.streams.admit(&request)?;
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
@@ -55,8 +55,8 @@ impl NodeTasks for TaskServer {
 
     async fn debug(
         &self,
-        request: Request<Streaming<v2::DebugInput>>,
-    ) -> RpcResult<BoxStream<v1::ExecOutput>> {
+        request: Request<Streaming<wire::DebugInput>>,
+    ) -> RpcResult<BoxStream<wire::ExecOutput>> {
         self.streams.admit(&request)?;
         let mut input = request.into_inner();
         let first = input.message().await?.unwrap_or_default();
@@ -107,23 +107,23 @@ impl NodeTasks for TaskServer {
 
     async fn forward(
         &self,
-        request: Request<Streaming<v2::ForwardChunk>>,
-    ) -> RpcResult<BoxStream<v2::ForwardChunk>> {
+        request: Request<Streaming<wire::ForwardChunk>>,
+    ) -> RpcResult<BoxStream<wire::ForwardChunk>> {
         self.streams.admit(&request)?;
         forward::open(&self.streams, request.into_inner())
             .await
             .map(Response::new)
     }
 
-    async fn stat_path(&self, request: Request<v1::ContainerPath>) -> RpcResult<v1::PathInfo> {
+    async fn stat_path(&self, request: Request<wire::ContainerPath>) -> RpcResult<wire::PathInfo> {
         self.streams.admit(&request)?;
         self.standalone.stat_path(request).await
     }
 
     async fn read_path(
         &self,
-        request: Request<v1::ReadPathRequest>,
-    ) -> RpcResult<BoxStream<v1::ArchiveChunk>> {
+        request: Request<wire::ReadPathRequest>,
+    ) -> RpcResult<BoxStream<wire::ArchiveChunk>> {
         self.streams.admit(&request)?;
         Ok(self
             .standalone
@@ -134,16 +134,16 @@ impl NodeTasks for TaskServer {
 
     async fn write_path(
         &self,
-        request: Request<Streaming<v1::WritePathRequest>>,
-    ) -> RpcResult<v1::ExecNothing> {
+        request: Request<Streaming<wire::WritePathRequest>>,
+    ) -> RpcResult<wire::ExecNothing> {
         self.streams.admit(&request)?;
         self.standalone.write_path(request).await
     }
 
     async fn list_logs(
         &self,
-        request: Request<v2::ListLogsRequest>,
-    ) -> RpcResult<v2::ListLogsResponse> {
+        request: Request<wire::ListLogsRequest>,
+    ) -> RpcResult<wire::ListLogsResponse> {
         self.streams.admit(&request)?;
         let table = self.streams.containers().clone();
         let listed = tokio::task::spawn_blocking(move || {
@@ -157,8 +157,8 @@ impl NodeTasks for TaskServer {
 
     async fn read_logs(
         &self,
-        request: Request<v2::ReadLogsRequest>,
-    ) -> RpcResult<BoxStream<v1::LogRecords>> {
+        request: Request<wire::ReadLogsRequest>,
+    ) -> RpcResult<BoxStream<wire::LogRecords>> {
         self.streams.admit(&request)?;
         Ok(Response::new(
             old_logs::send(&self.streams, request.into_inner())?.boxed(),

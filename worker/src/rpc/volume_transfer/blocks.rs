@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
-use skep_proto::wire::v2::incoming_volumes_client::IncomingVolumesClient;
-use skep_proto::wire::v2::incoming_volumes_server::IncomingVolumes;
-use skep_proto::wire::{v1, v2};
-use skep_proto::{channel, message};
+use skep_proto::channel;
+use skep_proto::wire;
+use skep_proto::wire::incoming_volumes_client::IncomingVolumesClient;
+use skep_proto::wire::incoming_volumes_server::IncomingVolumes;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,15 +24,16 @@ impl TransferServer {
     /// Returns what the target has of a volume, or nothing if it cannot tell.
     pub(super) async fn blocks_on_target(
         &self,
-        request: &v1::SendVolumeRequest,
+        request: &wire::SendVolumeRequest,
         target: SocketAddr,
         pass: &Pass,
     ) -> Result<Sent, Status> {
         let mut client = IncomingVolumesClient::new(self.connect(target).await?);
-        let message = message!(v2::ListBlocksRequest {
+        let message = wire::ListBlocksRequest {
             id: request.id,
             name: request.name.clone(),
-        });
+            ..Default::default()
+        };
         let listed = async {
             let mut stream = client.list_blocks(message).await?.into_inner();
             let (mut sent, mut count) = (Sent::default(), 0);
@@ -58,8 +59,8 @@ impl TransferServer {
 impl IncomingVolumes for TransferServer {
     async fn list_blocks(
         &self,
-        request: Request<v2::ListBlocksRequest>,
-    ) -> Result<Response<BoxStream<v2::ListBlocksResponse>>, Status> {
+        request: Request<wire::ListBlocksRequest>,
+    ) -> Result<Response<BoxStream<wire::ListBlocksResponse>>, Status> {
         let caller = channel::caller(&request)?.node;
         let message = request.into_inner();
         let revoked = self.grant(caller, message.id, &message.name)?.revoked;

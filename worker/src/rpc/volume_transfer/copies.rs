@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use skep_proto::message;
-use skep_proto::wire::v2::node_volumes_server::NodeVolumes;
-use skep_proto::wire::{WireId, v2};
+use skep_proto::wire::node_volumes_server::NodeVolumes;
+use skep_proto::wire::{self, WireId};
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
@@ -34,8 +33,8 @@ impl TransferServer {
 impl NodeVolumes for TransferServer {
     async fn inspect_copies(
         &self,
-        request: Request<v2::InspectCopiesRequest>,
-    ) -> RpcResult<BoxStream<v2::CopyDetails>> {
+        request: Request<wire::InspectCopiesRequest>,
+    ) -> RpcResult<BoxStream<wire::CopyDetails>> {
         self.admit_manager(&request)?;
         let (volumes, request) = (self.0.volumes.clone(), request.into_inner());
         if volumes
@@ -67,45 +66,46 @@ impl NodeVolumes for TransferServer {
 
     async fn set_copy_aside(
         &self,
-        request: Request<v2::SetCopyAsideRequest>,
-    ) -> RpcResult<v2::SetCopyAsideResponse> {
+        request: Request<wire::SetCopyAsideRequest>,
+    ) -> RpcResult<wire::SetCopyAsideResponse> {
         self.admit_manager(&request)?;
         let message = request.into_inner();
         let renamed = self
             .change(move |it| it.rename_copy(&message.name, &message.new_name))
             .await?;
-        Ok(Response::new(message!(v2::SetCopyAsideResponse {
-            renamed
-        })))
+        Ok(Response::new(wire::SetCopyAsideResponse {
+            renamed,
+            ..Default::default()
+        }))
     }
 
     async fn reopen_copy(
         &self,
-        request: Request<v2::NodeCopyRequest>,
-    ) -> RpcResult<v2::NodeCopyResponse> {
+        request: Request<wire::NodeCopyRequest>,
+    ) -> RpcResult<wire::NodeCopyResponse> {
         self.admit_manager(&request)?;
         self.change(move |it| it.reopen_copy(&request.get_ref().name))
             .await?;
-        Ok(Response::new(v2::NodeCopyResponse::default()))
+        Ok(Response::new(wire::NodeCopyResponse::default()))
     }
 
     async fn reuse_copy(
         &self,
-        request: Request<v2::ReuseCopyRequest>,
-    ) -> RpcResult<v2::NodeCopyResponse> {
+        request: Request<wire::ReuseCopyRequest>,
+    ) -> RpcResult<wire::NodeCopyResponse> {
         self.admit_manager(&request)?;
         // The copy stays if the move is cancelled while it is being read.
         let cancelled = CancellationToken::new();
         let _ends_the_reader = cancelled.clone().drop_guard();
         self.change(move |it| it.reuse_copy(request.get_ref(), &cancelled))
             .await?;
-        Ok(Response::new(v2::NodeCopyResponse::default()))
+        Ok(Response::new(wire::NodeCopyResponse::default()))
     }
 
     async fn delete_copy(
         &self,
-        request: Request<v2::NodeCopyRequest>,
-    ) -> RpcResult<v2::NodeCopyResponse> {
+        request: Request<wire::NodeCopyRequest>,
+    ) -> RpcResult<wire::NodeCopyResponse> {
         self.admit_manager(&request)?;
         let removed = self
             .change(move |it| it.remove_copy(&request.get_ref().name))
@@ -115,25 +115,24 @@ impl NodeVolumes for TransferServer {
             Code::Aborted => Status::failed_precondition(status.message()),
             _ => status,
         })?;
-        Ok(Response::new(v2::NodeCopyResponse::default()))
+        Ok(Response::new(wire::NodeCopyResponse::default()))
     }
 }
 
-fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyDetails> {
+fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<wire::CopyDetails> {
     let details = volumes.copy_details(&name)?;
     let uses = details
         .uses
         .into_iter()
         .filter(|_| with_uses || details.former_node.is_some())
-        .map(|(it, running)| {
-            message!(v2::LastUse {
-                service: it.service,
-                slot: it.slot,
-                index: it.index,
-                running: running.map(WireId::to_bytes),
-            })
+        .map(|(it, running)| wire::LastUse {
+            service: it.service,
+            slot: it.slot,
+            index: it.index,
+            running: running.map(WireId::to_bytes),
+            ..Default::default()
         });
-    Some(message!(v2::CopyDetails {
+    Some(wire::CopyDetails {
         name,
         shared: details.shared,
         plugin: details.plugin,
@@ -145,5 +144,6 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<v2::CopyD
         uses: uses.collect(),
         outdated_at: details.outdated_at,
         former_node: details.former_node.map(WireId::to_bytes),
-    }))
+        ..Default::default()
+    })
 }

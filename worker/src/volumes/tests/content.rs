@@ -1,7 +1,6 @@
 //! A volume whose disk is missing is not taken for an empty one, and no prune removes what may be the only data.
 
-use skep_proto::message;
-use skep_proto::wire::v2::{self, CopyStatus};
+use skep_proto::wire::{self, CopyStatus};
 
 use super::*;
 use crate::volumes::moving::{MovePeer, Stage};
@@ -97,11 +96,10 @@ fn a_prune_keeps_each_copy_that_may_have_writes_of_its_own() {
         .create(Some("rows"), &BTreeMap::new(), &BTreeMap::new())
         .unwrap();
     let is_kept = |record: Option<(CopyStatus, bool)>| {
-        let copy = record.map(|(status, fallback)| {
-            message!(v2::VolumeCopy {
-                status: status.into(),
-                fallback
-            })
+        let copy = record.map(|(status, fallback)| wire::VolumeCopy {
+            status: status.into(),
+            fallback,
+            ..Default::default()
         });
         !volumes
             .users_without_container("rows", copy.as_ref())
@@ -135,9 +133,10 @@ fn a_prune_without_a_leader_keeps_a_moved_copy_on_which_no_task_has_started() {
         id: 1,
         peer: "node-2".to_owned(),
     };
-    let unused = message!(v2::VolumeCopy {
-        status: CopyStatus::Unused.into()
-    });
+    let unused = wire::VolumeCopy {
+        status: CopyStatus::Unused.into(),
+        ..Default::default()
+    };
 
     for (stage, record, is_kept) in [
         (Stage::Installed, None, true),

@@ -9,8 +9,7 @@ use std::os::unix::ffi::OsStrExt;
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 use skep_fs::walk::{Node, Visit, by_descriptor};
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::read::{self, ENTRY_COST};
 use super::write::ZERO_PAGE;
@@ -26,8 +25,8 @@ const BATCH_BLOCKS: usize = 1024;
 /// Emits the hashes of an incoming volume's blocks.
 pub(crate) fn list(
     volumes: &Volumes,
-    request: &v2::ListBlocksRequest,
-    emit: &mut dyn FnMut(v2::ListBlocksResponse) -> io::Result<()>,
+    request: &wire::ListBlocksRequest,
+    emit: &mut dyn FnMut(wire::ListBlocksResponse) -> io::Result<()>,
 ) -> Result<(), VolumeError> {
     volumes.transferring(&request.name, || {
         let root = volumes.locked(&request.name, |dir| match dir.stage(request.id)? {
@@ -48,8 +47,8 @@ pub(crate) fn list(
 }
 
 struct Lister<'a> {
-    emit: &'a mut dyn FnMut(v2::ListBlocksResponse) -> io::Result<()>,
-    blocks: Vec<v2::BlockHash>,
+    emit: &'a mut dyn FnMut(wire::ListBlocksResponse) -> io::Result<()>,
+    blocks: Vec<wire::BlockHash>,
     done: u64,
     /// The value of `done` in the last response.
     reported: u64,
@@ -66,10 +65,11 @@ impl Lister<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.reported = self.done;
-        (self.emit)(message!(v2::ListBlocksResponse {
+        (self.emit)(wire::ListBlocksResponse {
             blocks: std::mem::take(&mut self.blocks),
             done: self.done,
-        }))
+            ..Default::default()
+        })
     }
 
     fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
@@ -97,11 +97,12 @@ impl Lister<'_> {
                 }
             }
             if !block.bytes.is_empty() {
-                self.blocks.push(message!(v2::BlockHash {
+                self.blocks.push(wire::BlockHash {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
                     content_hash: read::hash(&block.bytes).to_be_bytes().to_vec(),
-                }));
+                    ..Default::default()
+                });
             }
             self.advance(BLOCK.min(about.len()))?;
         }

@@ -12,7 +12,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use skep_fs::walk::{Node, Visit};
 use skep_proto::validate;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::FileHashes;
@@ -74,7 +74,7 @@ impl VolumeDir {
     /// Fails with the reason if overwriting it could lose data.
     fn check_reusable(
         &self,
-        request: &v2::ReuseCopyRequest,
+        request: &wire::ReuseCopyRequest,
         cancelled: &CancellationToken,
     ) -> io::Result<()> {
         let noted = self.move_digest();
@@ -115,7 +115,7 @@ impl Volumes {
     /// otherwise an ordinary volume with the new name. Idempotent. Blocks while it reads the copy.
     pub(crate) fn reuse_copy(
         &self,
-        request: &v2::ReuseCopyRequest,
+        request: &wire::ReuseCopyRequest,
         cancelled: &CancellationToken,
     ) -> Result<(), VolumeError> {
         let (name, new_name) = (&request.name, &request.new_name);

@@ -14,8 +14,8 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use skep_fs::attributes::{Attributes, Xattrs};
 use skep_fs::walk::{Node, Visit};
-use skep_proto::wire::v1::volume_entry::Entry;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
+use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHasher, FileHashes, Stamp};
@@ -61,7 +61,7 @@ struct SentFile {
 
 impl Sent {
     /// Adds a block that the target has listed. A wrong or missing one makes the verification fail at worst.
-    pub(crate) fn add(&mut self, block: &v2::BlockHash) {
+    pub(crate) fn add(&mut self, block: &wire::BlockHash) {
         let hash = |bytes: &[u8]| bytes.try_into().ok().map(u128::from_be_bytes);
         if let Some((path, content)) = hash(&block.path_hash).zip(hash(&block.content_hash)) {
             let file = self.files.entry(path).or_default();
@@ -86,7 +86,10 @@ fn shorten(digest: &Digest) -> u128 {
 }
 
 /// Returns the record of a volume, if it may be sent.
-fn check_sendable(dir: &VolumeDir, request: &v1::SendVolumeRequest) -> Result<Record, VolumeError> {
+fn check_sendable(
+    dir: &VolumeDir,
+    request: &wire::SendVolumeRequest,
+) -> Result<Record, VolumeError> {
     let (record, sealed) = (dir.read()?, dir.stage(request.id)? == Some(Stage::Sealed));
     if !record.is_plain() || request.verify && !sealed {
         return Err(io::Error::other(
@@ -109,8 +112,8 @@ pub(crate) fn keeps_hashes(volumes: &Volumes, name: &str) -> bool {
 /// Gathers entries into chunks.
 struct Chunks<'a> {
     pass: &'a Pass,
-    emit: &'a mut dyn FnMut(v1::VolumeChunk) -> io::Result<()>,
-    entries: Vec<v1::VolumeEntry>,
+    emit: &'a mut dyn FnMut(wire::VolumeChunk) -> io::Result<()>,
+    entries: Vec<wire::VolumeEntry>,
     bytes: usize,
 }
 
@@ -121,7 +124,7 @@ impl Chunks<'_> {
             self.pass.sent.fetch_add(bytes, Ordering::Relaxed);
         }
         self.bytes += entry.encoded_len();
-        self.entries.push(v1::VolumeEntry { entry: Some(entry) });
+        self.entries.push(wire::VolumeEntry { entry: Some(entry) });
         if self.bytes < CHUNK {
             return Ok(());
         }
@@ -133,7 +136,7 @@ impl Chunks<'_> {
         if self.entries.is_empty() {
             return Ok(());
         }
-        (self.emit)(v1::VolumeChunk {
+        (self.emit)(wire::VolumeChunk {
             header: None,
             entries: std::mem::take(&mut self.entries),
         })
@@ -144,11 +147,11 @@ impl Chunks<'_> {
 /// asks for one.
 pub(crate) fn send(
     volumes: &Volumes,
-    request: &v1::SendVolumeRequest,
+    request: &wire::SendVolumeRequest,
     verification: Verification,
     before: &Sent,
     pass: &Pass,
-    emit: &mut dyn FnMut(v1::VolumeChunk) -> io::Result<()>,
+    emit: &mut dyn FnMut(wire::VolumeChunk) -> io::Result<()>,
 ) -> Result<Sent, VolumeError> {
     let (root, record) = volumes.locked(&request.name, |dir| {
         Ok((dir.content(), check_sendable(dir, request)?))
@@ -162,13 +165,13 @@ pub(crate) fn send(
         pass.done.store(0, Ordering::Relaxed);
         let bytes = measure(&root, &pass.cancelled)?;
         pass.total.store(bytes, Ordering::Relaxed);
-        let header = v1::VolumeHeader {
+        let header = wire::VolumeHeader {
             id: request.id,
             name: request.name.clone(),
             labels: record.labels,
             bytes,
         };
-        emit(v1::VolumeChunk {
+        emit(wire::VolumeChunk {
             header: Some(header),
             entries: Vec::new(),
         })?;
@@ -234,14 +237,14 @@ pub(super) fn digest(
     let walked = walk(root, purpose, progress, &mut |mut entry| {
         if let Entry::Leave(attributes)
         | Entry::Close(attributes)
-        | Entry::Special(v1::SpecialFile {
+        | Entry::Special(wire::SpecialFile {
             attributes: Some(attributes),
             ..
         }) = &mut entry
         {
             attributes.modified_nanos = 0;
         }
-        context.update(&v1::VolumeEntry { entry: Some(entry) }.encode_length_delimited_to_vec());
+        context.update(&wire::VolumeEntry { entry: Some(entry) }.encode_length_delimited_to_vec());
         Ok(())
     })?;
     *hashes = walked.hashes;
@@ -313,7 +316,7 @@ impl Walker<'_> {
             }
             Visit::Link(first) => {
                 let first = first.as_os_str().as_bytes().to_vec();
-                Entry::Link(v1::HardLink { name, first })
+                Entry::Link(wire::HardLink { name, first })
             }
             Visit::Special => {
                 // Both nodes must compute the same digest, and earlier versions leave these out of it.
@@ -321,7 +324,7 @@ impl Walker<'_> {
                     Purpose::Send { .. } => node.xattrs(is_copied)?,
                     Purpose::Measure | Purpose::Content | Purpose::Hashes(_) => Xattrs::new(),
                 };
-                Entry::Special(v1::SpecialFile {
+                Entry::Special(wire::SpecialFile {
                     name,
                     attributes: Some(attributes(&node.about, xattrs)),
                     link_target: node.link_target()?,
@@ -352,7 +355,7 @@ impl Walker<'_> {
         &mut self,
         file: &File,
         about: &Metadata,
-        mut each: impl FnMut(&mut Self, v1::FileBlock) -> io::Result<()>,
+        mut each: impl FnMut(&mut Self, wire::FileBlock) -> io::Result<()>,
     ) -> io::Result<()> {
         let (mut offset, mut left) = (0, disk_usage(about));
         while let Some(block) = next_block(file, &mut offset, about.len())? {
@@ -468,7 +471,7 @@ impl Walker<'_> {
                 .is_err()
             {
                 let bytes = Vec::new();
-                emit_inside(self, Entry::Block(v1::FileBlock { index, bytes }))?;
+                emit_inside(self, Entry::Block(wire::FileBlock { index, bytes }))?;
             }
         }
 
@@ -497,7 +500,7 @@ pub(super) fn next_block(
     file: &File,
     offset: &mut u64,
     size: u64,
-) -> io::Result<Option<v1::FileBlock>> {
+) -> io::Result<Option<wire::FileBlock>> {
     let index = match rustix::fs::seek(file, SeekFrom::Data(*offset)) {
         Err(Errno::NXIO) => return Ok(None),
         data => data? / BLOCK,
@@ -516,18 +519,18 @@ pub(super) fn next_block(
     if bytes.first() == Some(&0) && bytes[1..] == bytes[..bytes.len() - 1] {
         bytes.clear();
     }
-    Ok(Some(v1::FileBlock { index, bytes }))
+    Ok(Some(wire::FileBlock { index, bytes }))
 }
 
-fn attributes_of_open(about: &Metadata, file: &File) -> io::Result<v1::FileAttributes> {
+fn attributes_of_open(about: &Metadata, file: &File) -> io::Result<wire::FileAttributes> {
     let xattrs = Attributes::default().with_xattrs(file, is_copied)?.xattrs;
     Ok(attributes(about, xattrs))
 }
 
-fn attributes(about: &Metadata, xattrs: Xattrs) -> v1::FileAttributes {
+fn attributes(about: &Metadata, xattrs: Xattrs) -> wire::FileAttributes {
     let extended = xattrs.into_iter();
-    let extended = extended.map(|(name, value)| v1::ExtendedAttribute { name, value });
-    v1::FileAttributes {
+    let extended = extended.map(|(name, value)| wire::ExtendedAttribute { name, value });
+    wire::FileAttributes {
         mode: about.mode(),
         uid: about.uid(),
         gid: about.gid(),

@@ -13,8 +13,8 @@ use std::process::Command;
 
 use skep_proto::ids::TaskId;
 use skep_proto::spec::VolumeUse;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::volume_entry::Entry;
+use skep_proto::wire;
+use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::FileHashes;
@@ -96,8 +96,8 @@ impl Rig {
         volumes.path_of("rows")
     }
 
-    fn read(&mut self, verify: bool) -> (v1::VolumeHeader, Vec<v1::VolumeEntry>, u64) {
-        let request = v1::SendVolumeRequest {
+    fn read(&mut self, verify: bool) -> (wire::VolumeHeader, Vec<wire::VolumeEntry>, u64) {
+        let request = wire::SendVolumeRequest {
             id: self.party.id,
             name: "rows".into(),
             target: None,
@@ -127,8 +127,8 @@ impl Rig {
 
     fn write(
         &self,
-        header: v1::VolumeHeader,
-        entries: &[v1::VolumeEntry],
+        header: wire::VolumeHeader,
+        entries: &[wire::VolumeEntry],
     ) -> Result<bool, VolumeError> {
         write::receive(
             &self.target,
@@ -291,7 +291,7 @@ fn entries_cannot_leave_the_volume() {
     rig.pass(false);
     let (header, ..) = rig.read(false);
     let link = |first: &[u8]| {
-        Entry::Link(v1::HardLink {
+        Entry::Link(wire::HardLink {
             name: b"l".to_vec(),
             first: first.to_vec(),
         })
@@ -306,7 +306,7 @@ fn entries_cannot_leave_the_volume() {
         link(&absolute),
     ] {
         let error = rig
-            .write(header.clone(), &[v1::VolumeEntry { entry: Some(entry) }])
+            .write(header.clone(), &[wire::VolumeEntry { entry: Some(entry) }])
             .unwrap_err();
         assert!(!error.to_string().contains("interrupted"), "{error}");
     }
@@ -376,7 +376,7 @@ fn a_volume_that_does_not_fit_is_refused_before_it_is_written() {
     let (header, entries, _) = rig.read(false);
     let error = rig
         .write(
-            v1::VolumeHeader {
+            wire::VolumeHeader {
                 bytes: u64::MAX,
                 ..header
             },
@@ -456,7 +456,7 @@ fn a_copy_that_fills_the_target_is_discarded() {
     let error = rig.write(header.clone(), &entries).unwrap_err().to_string();
     assert!(error.contains("do not fit"), "{error}");
     // It has grown since it was measured.
-    let header = v1::VolumeHeader { bytes: 0, ..header };
+    let header = wire::VolumeHeader { bytes: 0, ..header };
     let error = rig.write(header, &entries).unwrap_err().to_string();
     assert!(error.contains("No space left"), "{error}");
     rig.target.discard("rows", rig.party.id).unwrap();

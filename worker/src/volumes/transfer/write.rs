@@ -20,8 +20,8 @@ use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::resolve::openat2;
 use skep_fs::walk::by_descriptor;
 use skep_proto::validate;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::volume_entry::Entry;
+use skep_proto::wire;
+use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHashes};
@@ -39,8 +39,8 @@ pub(super) static ZERO_PAGE: [u8; 4096] = [0; 4096];
 pub(crate) fn receive(
     volumes: &Volumes,
     party: &MovePeer,
-    header: v1::VolumeHeader,
-    entries: impl Iterator<Item = v1::VolumeEntry>,
+    header: wire::VolumeHeader,
+    entries: impl Iterator<Item = wire::VolumeEntry>,
     hashes: &mut FileHashes,
     cancelled: CancellationToken,
 ) -> Result<bool, VolumeError> {
@@ -117,7 +117,7 @@ fn check_space(root: &Path, bytes: u64, cancelled: &CancellationToken) -> io::Re
 fn prepare(
     dir: &VolumeDir,
     party: &MovePeer,
-    header: &v1::VolumeHeader,
+    header: &wire::VolumeHeader,
 ) -> Result<PathBuf, VolumeError> {
     let root = dir.content();
     if dir.stage(party.id)? != Some(Stage::Arriving) {
@@ -257,7 +257,7 @@ impl Writer {
         Ok(())
     }
 
-    fn leave(&mut self, attributes: &v1::FileAttributes) -> io::Result<()> {
+    fn leave(&mut self, attributes: &wire::FileAttributes) -> io::Result<()> {
         let level = self.levels.pop().ok_or_else(invalid)?;
         self.place.1 = PathBuf::new();
         for entry in fs::read_dir(by_descriptor(&level.open))? {
@@ -271,7 +271,7 @@ impl Writer {
         Ok(())
     }
 
-    fn special(&mut self, special: &v1::SpecialFile) -> io::Result<()> {
+    fn special(&mut self, special: &wire::SpecialFile) -> io::Result<()> {
         let wire = special.attributes.as_ref().ok_or_else(invalid)?;
         let (kind, attributes) = (FileType::from_raw_mode(wire.mode), from_wire(wire));
         let (directory, name) = self.replace(&special.name)?;
@@ -289,7 +289,7 @@ impl Writer {
         Ok(())
     }
 
-    fn link(&mut self, link: &v1::HardLink) -> io::Result<()> {
+    fn link(&mut self, link: &wire::HardLink) -> io::Result<()> {
         let path = self.mention(&link.name)?;
         let first = Path::new(OsStr::from_bytes(&link.first));
         // To link it again would change the file's times, and so have it read again.
@@ -323,7 +323,7 @@ fn is_same_file(root: &File, first: &Path, path: &Path) -> bool {
 }
 
 /// Writes a block, with a hole for each run of pages that are all zeros.
-fn write_block(file: &File, block: &v1::FileBlock) -> io::Result<()> {
+fn write_block(file: &File, block: &wire::FileBlock) -> io::Result<()> {
     let start = block.index.checked_mul(BLOCK).ok_or_else(invalid)?;
     if block.bytes.is_empty() {
         return punch_hole(file, start, BLOCK);
@@ -356,7 +356,7 @@ fn punch_hole(file: &File, offset: u64, length: u64) -> io::Result<()> {
     }
 }
 
-fn from_wire(wire: &v1::FileAttributes) -> Attributes {
+fn from_wire(wire: &wire::FileAttributes) -> Attributes {
     let mtime = (wire.modified_seconds, wire.modified_nanos);
     let mut attributes = Attributes::new(wire.mode, (wire.uid, wire.gid), mtime);
     let xattrs = wire.extended.iter();
@@ -366,7 +366,7 @@ fn from_wire(wire: &v1::FileAttributes) -> Attributes {
     attributes
 }
 
-fn set_attributes(file: &File, attributes: &v1::FileAttributes) -> io::Result<()> {
+fn set_attributes(file: &File, attributes: &wire::FileAttributes) -> io::Result<()> {
     // They are from an earlier pass, or inherited from the directory's default ACL.
     for name in xattr_names(file)?.into_iter().filter(|it| is_copied(it)) {
         rustix::fs::fremovexattr(file, name)?;

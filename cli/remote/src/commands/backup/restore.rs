@@ -12,8 +12,8 @@ use skep_deploy::rollout::result_of_error;
 use skep_proto::node::Node;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
-use skep_proto::wire::v2::{self, RestorePhase};
-use skep_proto::{backup, limits, message, wire};
+use skep_proto::wire::{self, RestorePhase};
+use skep_proto::{backup, limits, wire};
 
 use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
 use super::{POLL_INTERVAL, require_proofs, short, warn};
@@ -29,7 +29,7 @@ fn rounded(millis: u64) -> String {
     duration_text(Duration::from_secs(millis / 1000))
 }
 
-fn describe(entry: &v2::BackupEntry, age_ms: u64) -> String {
+fn describe(entry: &wire::BackupEntry, age_ms: u64) -> String {
     let time = rows::stamp(&rows::time(WallTime::from_unix_millis(entry.time_ms)));
     format!(
         "Backup {} is {} old: it was made at {time}",
@@ -40,7 +40,7 @@ fn describe(entry: &v2::BackupEntry, age_ms: u64) -> String {
 
 /// A restore or a drill that the leader has accepted, but not started.
 struct Plan {
-    request: v2::StartRestoreRequest,
+    request: wire::StartRestoreRequest,
     node: String,
     /// What a command accepts for that node.
     node_reference: String,
@@ -59,7 +59,7 @@ impl Plan {
         if args.from.is_some() {
             require_proofs(client).await?;
         }
-        let mut request = message!(v2::StartRestoreRequest {
+        let mut request = wire::StartRestoreRequest {
             // It is also the ID of the restore.
             request: request_id(),
             service: args.service,
@@ -70,7 +70,8 @@ impl Plan {
             drill: command.is_some(),
             command: command.unwrap_or_default(),
             start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
-        });
+            ..Default::default()
+        };
         let planned = client.api().call(rpc::START_RESTORE, &request).await?;
         let entry = planned.backup.context("the manager named no backup")?;
         let sources = entry
@@ -118,7 +119,7 @@ impl Plan {
     }
 
     /// Returns the end of the sentence that reports success.
-    fn exceptions(&self, status: &v2::GetRestoreResponse) -> String {
+    fn exceptions(&self, status: &wire::GetRestoreResponse) -> String {
         let mut missing = self.missing.clone();
         if status.missing_bytes > 0 {
             missing.push(format!(
@@ -138,11 +139,12 @@ impl Plan {
     }
 
     /// Shows the progress until the end. Fails if it cannot go on by itself.
-    async fn watch(&self, client: &Client) -> anyhow::Result<v2::GetRestoreResponse> {
+    async fn watch(&self, client: &Client) -> anyhow::Result<wire::GetRestoreResponse> {
         let (service, node) = (&self.request.service, &self.node);
-        let message = message!(v2::GetRestoreRequest {
-            id: self.request.request.clone()
-        });
+        let message = wire::GetRestoreRequest {
+            id: self.request.request.clone(),
+            ..Default::default()
+        };
         let mut shown = String::new();
         loop {
             let status = client.api().call(rpc::GET_RESTORE, &message).await?;
@@ -195,7 +197,10 @@ impl Plan {
 pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let service = args.target.service.clone();
     if args.cancel {
-        let message = message!(v2::CancelRestoreRequest { service });
+        let message = wire::CancelRestoreRequest {
+            service,
+            ..Default::default()
+        };
         client.api().call(rpc::CANCEL_RESTORE, &message).await?;
         output::line(&message.service)?;
         return Ok(ExitCode::SUCCESS);
@@ -284,10 +289,10 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
         skep_proto::text::decode(&read_input(path)?)
             .with_context(|| format!("{} is not text", path.display()))
     };
-    let message = message!(v2::ReadClusterStateRequest {
+    let message = wire::ReadClusterStateRequest {
         load_images: true,
         backup: args.backup.unwrap_or_default(),
-        repository: Some(message!(v2::BackupRepository {
+        repository: Some(wire::BackupRepository {
             location: args.repository,
             password: backup::password(&password)
                 .map_err(anyhow::Error::msg)?
@@ -296,8 +301,10 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
             cacert: text(args.cacert.as_deref())?,
             memory_bytes: backup::DEFAULT_MEMORY_BYTES,
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
-        })),
-    });
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
     let response = client.api().call(rpc::READ_CLUSTER_STATE, &message).await?;
 
     let entry = response.backup.context("the daemon named no backup")?;
@@ -322,11 +329,12 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
 }
 
 /// Has the rebuilt cluster use the repository that it came from.
-async fn adopt(client: &Client, repository: v2::BackupRepository) -> anyhow::Result<()> {
+async fn adopt(client: &Client, repository: wire::BackupRepository) -> anyhow::Result<()> {
     let location = repository.location.clone();
-    let message = message!(v2::ConfigureBackupsRequest {
-        adopt: Some(repository)
-    });
+    let message = wire::ConfigureBackupsRequest {
+        adopt: Some(repository),
+        ..Default::default()
+    };
     let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
     ensure!(
         response

@@ -10,8 +10,7 @@ use skep_builder::context::{IGNORE_FILE, is_tar, pack};
 use skep_builder::git::{Checkout, Repository};
 use skep_fs::input;
 use skep_proto::limits::DOCKERFILE;
-use skep_proto::message;
-use skep_proto::wire::{successor, v1};
+use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -186,21 +185,22 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
 
 /// Returns the messages of a build request, and a place for the error that ends them early.
 pub fn send(
-    options: v1::BuildOptions,
+    options: wire::BuildOptions,
     contexts: Vec<String>,
     node_platform: String,
     context: Context,
-) -> (ReceiverStream<successor::BuildInput>, Arc<OnceLock<String>>) {
+) -> (ReceiverStream<wire::BuildInput>, Arc<OnceLock<String>>) {
     let (sender, receiver) = mpsc::channel(4);
     let failure = Arc::new(OnceLock::new());
     let reported = Arc::clone(&failure);
     // Not a task of the runtime, which would wait at exit for a read of the standard input.
     std::thread::spawn(move || {
-        let first = message!(successor::BuildInput {
+        let first = wire::BuildInput {
             options: Some(options),
             contexts,
-            node_platform
-        });
+            node_platform,
+            ..Default::default()
+        };
         // If the daemon has closed the stream, its response says why.
         drop(sender.blocking_send(first));
         let mut output = BufWriter::with_capacity(CHUNK, ChunkWriter(&sender));
@@ -212,7 +212,10 @@ pub fn send(
             }
         };
         match written.and_then(|()| output.flush()) {
-            Ok(()) => drop(sender.blocking_send(message!(successor::BuildInput { end: true }))),
+            Ok(()) => drop(sender.blocking_send(wire::BuildInput {
+                end: true,
+                ..Default::default()
+            })),
             Err(_) if sender.is_closed() => {}
             Err(error) => drop(reported.set(format!("cannot send the build context: {error}"))),
         }
@@ -220,14 +223,15 @@ pub fn send(
     (ReceiverStream::new(receiver), failure)
 }
 
-struct ChunkWriter<'a>(&'a mpsc::Sender<successor::BuildInput>);
+struct ChunkWriter<'a>(&'a mpsc::Sender<wire::BuildInput>);
 
 impl Write for ChunkWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let part = bytes.get(..CHUNK).unwrap_or(bytes);
-        let sent = self.0.blocking_send(message!(successor::BuildInput {
-            context: part.to_vec().into()
-        }));
+        let sent = self.0.blocking_send(wire::BuildInput {
+            context: part.to_vec().into(),
+            ..Default::default()
+        });
         sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         Ok(part.len())
     }

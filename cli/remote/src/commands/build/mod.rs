@@ -16,8 +16,8 @@ use skep_image::ImagePlatform;
 use skep_proto::image::{Digest, familiar, split_registry};
 use skep_proto::limits::BUILD_SECRETS;
 use skep_proto::spec::host::address_text;
-use skep_proto::wire::v1::build_progress::Event;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::build_progress::Event;
 
 use crate::commands::client::Client;
 use crate::commands::image::args::PushArgs;
@@ -86,7 +86,7 @@ pub(super) async fn image(
         secrets.insert(secret.id.clone(), content);
     }
     let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
-    let mut options = v1::BuildOptions {
+    let mut options = wire::BuildOptions {
         tags: args.tags.clone(),
         dockerfile: inputs.dockerfile,
         dockerfile_text: inputs.dockerfile_text,
@@ -139,8 +139,8 @@ pub(super) async fn image(
     }
 }
 
-fn limits(args: &LimitArgs) -> v1::BuildLimits {
-    v1::BuildLimits {
+fn limits(args: &LimitArgs) -> wire::BuildLimits {
+    wire::BuildLimits {
         memory: args.memory.unwrap_or(0),
         memory_swap: args.memory_swap.unwrap_or(0),
         cpu_shares: args.cpu_shares.unwrap_or(0),
@@ -154,7 +154,7 @@ fn limits(args: &LimitArgs) -> v1::BuildLimits {
 }
 
 async fn follow(
-    mut responses: Responses<v1::BuildProgress>,
+    mut responses: Responses<wire::BuildProgress>,
     progress: &mut BuildProgress,
 ) -> anyhow::Result<Digest> {
     loop {
@@ -201,9 +201,9 @@ fn read_secret(secret: &SecretArg) -> anyhow::Result<Vec<u8>> {
 /// Returns the logins for the registries that the Dockerfile names; all stored ones if it is in an archive.
 async fn logins(
     client: &Client,
-    options: &v1::BuildOptions,
+    options: &wire::BuildOptions,
     contexts: &BTreeMap<String, String>,
-) -> anyhow::Result<BTreeMap<String, v1::RegistryAuth>> {
+) -> anyhow::Result<BTreeMap<String, wire::RegistryAuth>> {
     let stored = Logins::open()?;
     let registries = match &options.dockerfile_text {
         None => stored.registries(),
@@ -232,7 +232,7 @@ async fn logins(
     let mut logins = BTreeMap::new();
     for registry in registries {
         match stored.get(&registry) {
-            Ok(auth) => logins.extend(auth.map(|it| (registry, v1::RegistryAuth::from(&it)))),
+            Ok(auth) => logins.extend(auth.map(|it| (registry, wire::RegistryAuth::from(&it)))),
             // The node may have the image, or it may be public.
             Err(error) => output::notice(&format!("Warning: no login for {registry}: {error:#}")),
         }
@@ -263,7 +263,7 @@ pub(super) async fn prune_now(
     all: bool,
     before_ms: Option<u64>,
 ) -> anyhow::Result<u64> {
-    let request = v1::PruneBuildsRequest { all, before_ms };
+    let request = wire::PruneBuildsRequest { all, before_ms };
     match client.api().call(rpc::PRUNE_BUILDS, &request).await {
         Ok(response) => Ok(response.reclaimed),
         // A daemon that cannot build has no cache.

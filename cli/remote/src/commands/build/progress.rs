@@ -5,7 +5,7 @@ use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::ProgressArg;
 use crate::output::{self, escape};
@@ -51,7 +51,7 @@ impl BuildProgress {
         }
     }
 
-    pub fn started(&mut self, step: &v1::BuildStepStarted) {
+    pub fn started(&mut self, step: &wire::BuildStepStarted) {
         let position = format!("{} {}/{}", step.stage, step.number, step.total);
         let title = format!("[{}] {}", position.trim_start(), step.instruction);
         let bar = (self.form == ProgressArg::Tty).then(|| {
@@ -74,7 +74,7 @@ impl BuildProgress {
         self.running.insert(step.step, running);
     }
 
-    pub fn output(&mut self, output: &v1::BuildStepOutput) {
+    pub fn output(&mut self, output: &wire::BuildStepOutput) {
         let Some(step) = self.running.get_mut(&output.step) else {
             return;
         };
@@ -98,7 +98,7 @@ impl BuildProgress {
         }
     }
 
-    pub fn finished(&mut self, finished: &v1::BuildStepFinished) {
+    pub fn finished(&mut self, finished: &wire::BuildStepFinished) {
         let Some(step) = self.running.remove(&finished.step) else {
             return;
         };

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 use skep_client::{Code, RpcError, rpc};
 use skep_deploy::query;
 use skep_proto::ids::ClusterId;
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::{Client, Scope};
 use crate::endpoint::failover::{KnownManagers, alternatives, destination_of};
@@ -146,7 +146,7 @@ pub(crate) async fn first_manager(destinations: &[Destination], cluster: &str) -
     None
 }
 
-async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
+async fn status(client: &Client) -> anyhow::Result<wire::StatusAnswer> {
     let status = tokio::time::timeout(RESPONSE_TIMEOUT, client.api().query(rpc::STATUS)).await;
     let status = status.ok().context("its daemon does not respond")?;
     Ok(status?)
@@ -156,13 +156,13 @@ async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
 async fn cluster_of_manager(client: &Client) -> anyhow::Result<String> {
     let status = status(client).await?;
     ensure!(
-        status.state() == v1::LocalState::Active && status.role() == v1::Role::Manager,
+        status.state() == wire::LocalState::Active && status.role() == wire::Role::Manager,
         "it is not an active manager"
     );
     cluster_of(&status)?.context("it is in no cluster")
 }
 
-fn cluster_of(status: &v1::StatusAnswer) -> anyhow::Result<Option<String>> {
+fn cluster_of(status: &wire::StatusAnswer) -> anyhow::Result<Option<String>> {
     let Some(bytes) = &status.cluster else {
         return Ok(None);
     };

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::StatsArgs;
 use crate::args::objects::ListArgs;
@@ -33,7 +33,7 @@ struct StatsRow {
 }
 
 impl StatsRow {
-    fn read(it: v1::ContainerStats) -> Self {
+    fn read(it: wire::ContainerStats) -> Self {
         Self {
             id: it.id,
             name: it.name,
@@ -116,7 +116,7 @@ async fn add_stopped(client: &Client, rows: &mut Vec<StatsRow>) -> anyhow::Resul
 /// Prints the resource usage of containers until they exit, or once. Unless some are named, `all` adds the stopped ones.
 pub async fn run(client: &Client, args: StatsArgs, all: bool) -> anyhow::Result<ExitCode> {
     let all = all && args.containers.is_empty();
-    let request = v1::ContainerStatsRequest {
+    let request = wire::ContainerStatsRequest {
         references: args.containers,
         once: args.no_stream,
     };

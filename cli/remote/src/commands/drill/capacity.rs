@@ -5,8 +5,7 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::args::CapacityArgs;
 use crate::commands::client::Client;
@@ -25,9 +24,10 @@ struct Loss {
 }
 
 pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::PredictLossesRequest {
-        by: args.by.map(|it| it.to_string()).unwrap_or_default()
-    });
+    let message = wire::PredictLossesRequest {
+        by: args.by.map(|it| it.to_string()).unwrap_or_default(),
+        ..Default::default()
+    };
     let response = client.api().call(rpc::PREDICT_LOSSES, &message).await?;
     let losses = Vec::from_iter(response.losses.into_iter().map(|it| Loss {
         name: it.name,

@@ -8,7 +8,7 @@ use serde_json::Value;
 use skep_client::rpc;
 use skep_deploy::drill::{PastDrill, Report, Trend, text, trends};
 use skep_proto::drill::Drill;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::ReportArgs;
 use super::report_file::{writable, write_report};
@@ -39,7 +39,7 @@ struct PlannedService<'a> {
 }
 
 /// Returns the addresses at which a plan's services can be probed.
-fn probe_targets(plan: &v1::DrillPlan) -> Vec<String> {
+fn probe_targets(plan: &wire::DrillPlan) -> Vec<String> {
     let targets = plan.doors.iter().filter_map(|target| {
         let address = std::net::SocketAddr::try_from(target.address.clone()?).ok()?;
         let port = address.port();
@@ -49,7 +49,7 @@ fn probe_targets(plan: &v1::DrillPlan) -> Vec<String> {
 }
 
 /// Returns a plan for JSON output.
-pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> PlanOutput<'a> {
+pub fn planned<'a>(plan: &'a wire::DrillPlan, warnings: &'a [String]) -> PlanOutput<'a> {
     let services = plan.services.iter().map(|it| PlannedService {
         name: &it.name,
         desired: it.desired,
@@ -69,7 +69,7 @@ pub fn planned<'a>(plan: &'a v1::DrillPlan, warnings: &'a [String]) -> PlanOutpu
 }
 
 /// Formats a plan as text.
-pub fn plan_text(kind: &str, plan: &v1::DrillPlan, warnings: &[String]) -> String {
+pub fn plan_text(kind: &str, plan: &wire::DrillPlan, warnings: &[String]) -> String {
     let mut lines = vec![format!("Drill {kind} of {}", plan.target)];
     let mut part = |title: &str, all: &[String]| {
         if !all.is_empty() {
@@ -125,7 +125,7 @@ struct DrillDetails {
     report: Option<Report>,
 }
 
-fn details(entry: v1::DrillEntry) -> anyhow::Result<DrillDetails> {
+fn details(entry: wire::DrillEntry) -> anyhow::Result<DrillDetails> {
     let drill = Drill::try_from(entry.drill.context("the response has no drill")?)?;
     let end = drill.end.as_ref();
     // A report from another release may not parse; the drill is then shown without it.
@@ -153,7 +153,7 @@ async fn fetch_drills(
     client: &Client,
     reference: Option<&str>,
 ) -> anyhow::Result<Vec<DrillDetails>> {
-    let request = v1::ListDrillsRequest {
+    let request = wire::ListDrillsRequest {
         reference: reference.map(str::to_owned),
     };
     let response = client.api().call(rpc::LIST_DRILLS, &request).await?;

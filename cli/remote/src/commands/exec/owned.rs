@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use skep_client::{Responses, RpcError};
 use skep_proto::run::{HEARTBEAT, INPUT_WINDOW};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tokio::sync::{Semaphore, mpsc};
 
 use super::signals::Reaction;
@@ -45,11 +45,11 @@ impl ProcessArgs {
         self,
         reference: String,
         args: Vec<String>,
-    ) -> anyhow::Result<v1::ExecStart> {
+    ) -> anyhow::Result<wire::ExecStart> {
         if self.tty && self.interactive && !io::stdin().is_terminal() {
             anyhow::bail!("standard input is not a TTY; remove --tty (-t)");
         }
-        Ok(v1::ExecStart {
+        Ok(wire::ExecStart {
             reference,
             args,
             env: variables(&self.env_file, self.env)?,
@@ -62,13 +62,13 @@ impl ProcessArgs {
     }
 }
 
-type Opening = BoxFuture<'static, Result<Responses<v1::ExecOutput>, RpcError>>;
+type Opening = BoxFuture<'static, Result<Responses<wire::ExecOutput>, RpcError>>;
 
 /// Connects this terminal to the call that `open` makes, and returns the program's exit code. `open` gets the requests
 /// that follow the first. A signal ends the call.
 pub(crate) async fn attach(
-    start: &v1::ExecStart,
-    open: impl FnOnce(BoxStream<'static, v1::ExecInput>) -> Opening,
+    start: &wire::ExecStart,
+    open: impl FnOnce(BoxStream<'static, wire::ExecInput>) -> Opening,
 ) -> anyhow::Result<ExitCode> {
     let (sender, queued) = mpsc::channel(SEND_QUEUE);
     let window = Arc::new(Semaphore::new(INPUT_WINDOW));
@@ -84,7 +84,7 @@ pub(crate) async fn attach(
         };
         let message = tokio::time::timeout(HEARTBEAT, next)
             .await
-            .unwrap_or(Some(v1::ExecInput::default()))?;
+            .unwrap_or(Some(wire::ExecInput::default()))?;
         Some((message, (queued, window)))
     });
 

@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use skep_client::RpcError;
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::exec_output::What as Out;
+use skep_proto::wire;
+use skep_proto::wire::exec_output::What as Out;
 
 use crate::output;
 
@@ -37,7 +37,7 @@ impl Printer {
     /// Handles a message from the daemon, and returns an exit code if the session is over.
     pub fn print(
         &mut self,
-        message: Result<Option<v1::ExecOutput>, RpcError>,
+        message: Result<Option<wire::ExecOutput>, RpcError>,
     ) -> anyhow::Result<Option<i32>> {
         let message =
             message?.context("the connection to the daemon ended before the command exited")?;

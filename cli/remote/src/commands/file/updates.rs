@@ -10,7 +10,7 @@ use skep_proto::file::uses;
 use skep_proto::option::is_scheduled;
 use skep_proto::rollout::Request;
 use skep_proto::service::{PreUpdateJob, Revision, Service};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::commands::client::{Client, is_not_found};
 use crate::commands::watch::{self, args::WaitArgs};
@@ -19,7 +19,7 @@ use crate::output;
 /// Reports the outcome of each update, and returns the highest exit code. If detached, it only names the updates.
 pub(super) async fn follow(
     client: &Client,
-    rotation: &v1::RotateFileAnswer,
+    rotation: &wire::RotateFileAnswer,
     wait: WaitArgs,
 ) -> anyhow::Result<ExitCode> {
     let file = FileId::try_from(rotation.id.clone().context("the response has no ID")?)?;

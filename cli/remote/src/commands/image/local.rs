@@ -7,8 +7,8 @@ use anyhow::bail;
 use serde::Serialize;
 use serde_json::{Value, json};
 use skep_client::rpc;
-use skep_proto::wire::successor::RemoveImageAnswer;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::RemoveImageAnswer;
 
 use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
@@ -35,7 +35,7 @@ pub(super) async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Resul
 }
 
 async fn details(client: &Client, reference: &str) -> anyhow::Result<Value> {
-    let message = v1::ImageRequest {
+    let message = wire::ImageRequest {
         reference: reference.to_owned(),
     };
     let json = client.api().call(rpc::INSPECT_IMAGE, &message).await?.json;
@@ -72,7 +72,7 @@ const STEP_FIELDS: &[Column<StepRow>] = &[
 pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Result<ExitCode> {
     let image = details(client, &args.image).await?;
     let newest = image["Id"].as_str().unwrap_or(MISSING).to_owned();
-    let message = v1::ImageRequest {
+    let message = wire::ImageRequest {
         reference: args.image,
     };
     let steps = client.api().call(rpc::IMAGE_HISTORY, &message).await?.steps;
@@ -99,7 +99,7 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
 }
 
 pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::TagImageRequest {
+    let message = wire::TagImageRequest {
         reference: args.source,
         name: args.target,
     };
@@ -120,7 +120,7 @@ fn show(gone: &RemoveImageAnswer) -> anyhow::Result<()> {
 pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.images, |reference| async move {
-        let message = v1::RemoveImageRequest { reference, force };
+        let message = wire::RemoveImageRequest { reference, force };
         let response = client.api().call(rpc::REMOVE_IMAGE, &message).await;
         show(&show_warnings(response?))
     })
@@ -144,7 +144,7 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
 /// Removes unused untagged images, or with `all` every unused image, except those created at or after `before_ms`.
 /// Returns the reclaimed bytes.
 pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
-    let request = v1::PruneImagesRequest {
+    let request = wire::PruneImagesRequest {
         all,
         before_ms,
         only: None,

@@ -15,8 +15,7 @@ use futures_util::Stream;
 use serde::Serialize;
 use skep_client::{RpcError, rpc};
 use skep_proto::image::Image;
-use skep_proto::wire::successor;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio_stream::StreamExt;
 
 use crate::commands::archive;
@@ -50,8 +49,8 @@ pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitC
 }
 
 /// Streams the archive after a first chunk without content.
-fn chunks(first: v1::ImageChunk, input: archive::Input) -> impl Stream<Item = v1::ImageChunk> {
-    let rest = input.chunks().map(|(bytes, failure)| v1::ImageChunk {
+fn chunks(first: wire::ImageChunk, input: archive::Input) -> impl Stream<Item = wire::ImageChunk> {
+    let rest = input.chunks().map(|(bytes, failure)| wire::ImageChunk {
         bytes,
         failure,
         ..Default::default()
@@ -61,16 +60,16 @@ fn chunks(first: v1::ImageChunk, input: archive::Input) -> impl Stream<Item = v1
 
 async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
     let input = archive::Input::open(args.input.as_deref()).await?;
-    let chunks = chunks(v1::ImageChunk::default(), input);
+    let chunks = chunks(wire::ImageChunk::default(), input);
     let response = client.api().upload(rpc::LOAD_IMAGE, chunks).await;
     show(response?, args.quiet)
 }
 
 async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
     let input = archive::Input::open(Some(&args.file)).await?;
-    let first = v1::ImageChunk {
+    let first = wire::ImageChunk {
         name: args.name,
-        settings: Some(v1::ImportSettings {
+        settings: Some(wire::ImportSettings {
             changes: args.change,
             message: args.message.unwrap_or_default(),
             platform: args.platform.unwrap_or_default(),
@@ -85,7 +84,7 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
     show(response?, false)
 }
 
-fn show(response: successor::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
+fn show(response: wire::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
     for image in show_warnings(response).images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
@@ -216,11 +215,11 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
 }
 
 /// Fails if this node should have known the cluster's images. Only a manager does.
-fn report_missing(node: &v1::StatusAnswer, error: RpcError) -> anyhow::Result<()> {
+fn report_missing(node: &wire::StatusAnswer, error: RpcError) -> anyhow::Result<()> {
     const MISSING: &str = "cannot list the cluster's images, so only those of this node are shown";
     match (node.role(), node.state()) {
-        (v1::Role::Manager, v1::LocalState::Active) => return Err(error).context(MISSING),
-        (v1::Role::Manager, _) => output::notice(&format!("Warning: {MISSING}: {error}")),
+        (wire::Role::Manager, wire::LocalState::Active) => return Err(error).context(MISSING),
+        (wire::Role::Manager, _) => output::notice(&format!("Warning: {MISSING}: {error}")),
         _ => {}
     }
     Ok(())
@@ -228,8 +227,8 @@ fn report_missing(node: &v1::StatusAnswer, error: RpcError) -> anyhow::Result<()
 
 /// Returns the rows of the cluster's named images.
 fn in_cluster(
-    known: &v1::ListImagesAnswer,
-    here: &[v1::NodeImage],
+    known: &wire::ListImagesAnswer,
+    here: &[wire::NodeImage],
 ) -> anyhow::Result<Vec<ImageRow>> {
     let mut rows = Vec::new();
     for entry in &known.images {
@@ -257,12 +256,12 @@ mod tests {
     #[test]
     fn a_list_without_the_clusters_images_fails_on_an_active_manager() {
         for (role, state, fails) in [
-            (v1::Role::Manager, v1::LocalState::Active, true),
-            (v1::Role::Manager, v1::LocalState::Pending, false),
-            (v1::Role::Worker, v1::LocalState::Active, false),
-            (v1::Role::Unspecified, v1::LocalState::Inactive, false),
+            (wire::Role::Manager, wire::LocalState::Active, true),
+            (wire::Role::Manager, wire::LocalState::Pending, false),
+            (wire::Role::Worker, wire::LocalState::Active, false),
+            (wire::Role::Unspecified, wire::LocalState::Inactive, false),
         ] {
-            let mut node = v1::StatusAnswer::default();
+            let mut node = wire::StatusAnswer::default();
             node.set_role(role);
             node.set_state(state);
             let error = RpcError::new(skep_client::Code::Unavailable, "no quorum");

@@ -1,7 +1,7 @@
 //! Implements `--with-registry-auth` and `--pull`.
 
 use skep_proto::spec::PullPolicy;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::{OriginArgs, PullArg};
 use crate::login::of_image;
@@ -11,11 +11,11 @@ use crate::login::of_image;
 ///
 /// # Errors
 /// Fails if the image name is invalid, or the credentials cannot be read.
-pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<v1::RegistryAuth>> {
+pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<wire::RegistryAuth>> {
     if !origin.with_registry_auth {
         return Ok(None);
     }
-    Ok(of_image(image)?.as_ref().map(v1::RegistryAuth::from))
+    Ok(of_image(image)?.as_ref().map(wire::RegistryAuth::from))
 }
 
 /// Converts `--pull` to a pull policy; the default is Docker's.

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use skep_client::rpc;
 use skep_proto::image::Image;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::PullArgs;
 use super::progress::LayerDisplay;
@@ -13,13 +13,13 @@ use crate::{login, output};
 
 /// Pulls an image to this node.
 pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::PullRequest {
+    let message = wire::PullRequest {
         name: args.name.clone(),
         platform: args.platform.unwrap_or_default(),
         prefer_cluster: false,
         auth: login::of_image(&args.name)?
             .as_ref()
-            .map(v1::RegistryAuth::from),
+            .map(wire::RegistryAuth::from),
     };
     let mut updates = client.api().stream(rpc::PULL_IMAGE, &message).await?;
     let mut shown = LayerDisplay::new(args.quiet);
@@ -51,7 +51,7 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
 }
 
 /// Warns if a pull got a worker's image, because the registry did not have the name or did not respond.
-pub(in crate::commands) fn warn_of_fallback(pulled: &v1::Image) {
+pub(in crate::commands) fn warn_of_fallback(pulled: &wire::Image) {
     if pulled.named_by.is_some() {
         output::notice(&format!(
             "Warning: {} is from another node instead of its registry, and may be older than the last build or push",
@@ -60,12 +60,12 @@ pub(in crate::commands) fn warn_of_fallback(pulled: &v1::Image) {
     }
 }
 
-fn words(phase: v1::LayerPhase) -> &'static str {
+fn words(phase: wire::LayerPhase) -> &'static str {
     match phase {
-        v1::LayerPhase::Fetching => "Downloading",
-        v1::LayerPhase::Unpacking => "Extracting",
-        v1::LayerPhase::Done => "Pull complete",
-        v1::LayerPhase::Present => "Already exists",
-        v1::LayerPhase::Waiting | v1::LayerPhase::Unspecified => "Waiting",
+        wire::LayerPhase::Fetching => "Downloading",
+        wire::LayerPhase::Unpacking => "Extracting",
+        wire::LayerPhase::Done => "Pull complete",
+        wire::LayerPhase::Present => "Already exists",
+        wire::LayerPhase::Waiting | wire::LayerPhase::Unspecified => "Waiting",
     }
 }

@@ -4,7 +4,7 @@ use std::process::ExitCode;
 
 use skep_client::rpc;
 use skep_proto::image::familiar;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::args::PushArgs;
 use super::progress::LayerDisplay;
@@ -13,11 +13,11 @@ use crate::{login, output};
 
 /// Pushes an image of this node.
 pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::PushRequest {
+    let message = wire::PushRequest {
         name: args.name.clone(),
         auth: login::of_image(&args.name)?
             .as_ref()
-            .map(v1::RegistryAuth::from),
+            .map(wire::RegistryAuth::from),
         all_tags: args.all_tags,
         platform: args.platform.unwrap_or_default(),
     };
@@ -35,7 +35,7 @@ pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
         for layer in &message.layers {
             shown.layer(&layer.digest, (layer.sent, layer.size), &words(layer))?;
         }
-        let Some(v1::PushedTag {
+        let Some(wire::PushedTag {
             tag,
             digest,
             size,
@@ -59,14 +59,14 @@ pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
     )
 }
 
-fn words(layer: &v1::UploadProgress) -> String {
+fn words(layer: &wire::UploadProgress) -> String {
     match layer.phase() {
-        v1::UploadPhase::Mounted => return format!("Mounted from {}", layer.mounted_from),
-        v1::UploadPhase::Uploading => "Pushing",
-        v1::UploadPhase::Retrying => "Retrying",
-        v1::UploadPhase::Uploaded => "Pushed",
-        v1::UploadPhase::Present => "Layer already exists",
-        v1::UploadPhase::Waiting | v1::UploadPhase::Unspecified => "Preparing",
+        wire::UploadPhase::Mounted => return format!("Mounted from {}", layer.mounted_from),
+        wire::UploadPhase::Uploading => "Pushing",
+        wire::UploadPhase::Retrying => "Retrying",
+        wire::UploadPhase::Uploaded => "Pushed",
+        wire::UploadPhase::Present => "Layer already exists",
+        wire::UploadPhase::Waiting | wire::UploadPhase::Unspecified => "Preparing",
     }
     .to_owned()
 }

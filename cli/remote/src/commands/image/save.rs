@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use skep_client::{Responses, rpc};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::SaveArgs;
 use crate::commands::archive::Output;
@@ -12,7 +12,7 @@ use crate::commands::client::Client;
 
 /// Writes images of this node to an archive.
 pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::SaveImagesRequest {
+    let message = wire::SaveImagesRequest {
         references: args.images,
         platform: args.platform.unwrap_or_default(),
     };
@@ -23,7 +23,7 @@ pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitC
 
 /// Writes an archive to a file, or else to the standard output.
 pub async fn write_archive(
-    mut chunks: Responses<v1::ArchiveChunk>,
+    mut chunks: Responses<wire::ArchiveChunk>,
     output: Option<PathBuf>,
 ) -> anyhow::Result<()> {
     let mut archive = Output::create(output.as_deref(), 0o666)?;

@@ -8,8 +8,7 @@ use anyhow::Context;
 use futures_util::StreamExt;
 use skep_client::rpc;
 use skep_deploy::rollout::RolloutResult;
-use skep_proto::message;
-use skep_proto::wire::v2::{self, RunStatus};
+use skep_proto::wire::{self, RunStatus};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
@@ -26,7 +25,10 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_STREAMS: usize = 64;
 
 pub(super) async fn run(client: &Client, job: String, detach: bool) -> anyhow::Result<ExitCode> {
-    let message = message!(v2::RunJobRequest { job });
+    let message = wire::RunJobRequest {
+        job,
+        ..Default::default()
+    };
     let started = client.api().call(rpc::RUN_JOB, &message).await?;
     if detach {
         output::line(&started.number.to_string())?;
@@ -69,12 +71,13 @@ pub(super) async fn run(client: &Client, job: String, detach: bool) -> anyhow::R
 /// Waits for the end of a run, and sends the id of each of its tasks.
 async fn wait(
     client: &Client,
-    started: &v2::RunJobResponse,
+    started: &wire::RunJobResponse,
     tasks: &mpsc::UnboundedSender<String>,
-) -> anyhow::Result<v2::JobRun> {
-    let request = message!(v2::ListJobsRequest {
-        job: started.job_id.clone()
-    });
+) -> anyhow::Result<wire::JobRun> {
+    let request = wire::ListJobsRequest {
+        job: started.job_id.clone(),
+        ..Default::default()
+    };
     let (mut known, mut notice) = (BTreeSet::new(), String::new());
     loop {
         let listed = client.api().call(rpc::LIST_JOBS, &request).await?;

@@ -7,13 +7,13 @@ use skep_proto::endpoint::EndpointConfig;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::find_bridge;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::output;
 
 /// Returns none from a remote cluster or a daemon of an earlier release.
-pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>> {
+pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<wire::NetworkEntry>> {
     match client.api().query(rpc::LIST_BRIDGES).await {
         Ok(response) => Ok(response.networks),
         Err(error) if matches!(error.code, Code::FailedPrecondition | Code::Unimplemented) => {
@@ -26,7 +26,7 @@ pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<v1::NetworkEntry>
 pub(super) async fn find(
     client: &Client,
     reference: &str,
-) -> anyhow::Result<Option<v1::NetworkEntry>> {
+) -> anyhow::Result<Option<wire::NetworkEntry>> {
     let entries = all(client).await?;
     let networks = entries
         .iter()
@@ -42,13 +42,13 @@ pub(super) async fn find(
 /// Whether the daemon is in no cluster. A remote client cannot ask, and always has one.
 pub(super) async fn is_alone(client: &Client) -> bool {
     let status = client.api().query(rpc::STATUS).await;
-    status.is_ok_and(|it| it.state() == v1::LocalState::Inactive)
+    status.is_ok_and(|it| it.state() == wire::LocalState::Inactive)
 }
 
 pub(super) async fn create(client: &Client, spec: &NetworkSpec) -> anyhow::Result<ExitCode> {
     let id = client
         .api()
-        .call(rpc::CREATE_BRIDGE, &v1::NetworkSpec::from(spec))
+        .call(rpc::CREATE_BRIDGE, &wire::NetworkSpec::from(spec))
         .await?
         .id;
     output::line(&wire::id::<NetworkId>(&id, "id")?.to_string())?;
@@ -56,7 +56,7 @@ pub(super) async fn create(client: &Client, spec: &NetworkSpec) -> anyhow::Resul
 }
 
 pub(super) async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
-    let request = v1::RemoveNetworkRequest {
+    let request = wire::RemoveNetworkRequest {
         reference: reference.to_owned(),
         ..Default::default()
     };
@@ -69,7 +69,7 @@ pub(super) async fn connect(
     endpoint: &EndpointConfig,
     container: String,
 ) -> anyhow::Result<ExitCode> {
-    let request = v1::ConnectNetworkRequest {
+    let request = wire::ConnectNetworkRequest {
         container,
         endpoint: Some(endpoint.into()),
         force: false,
@@ -84,7 +84,7 @@ pub(super) async fn disconnect(
     container: String,
     force: bool,
 ) -> anyhow::Result<ExitCode> {
-    let request = v1::ConnectNetworkRequest {
+    let request = wire::ConnectNetworkRequest {
         container,
         endpoint: Some((&EndpointConfig::on(network)).into()),
         force,

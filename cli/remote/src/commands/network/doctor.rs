@@ -11,7 +11,7 @@ use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
 use skep_proto::network::{KeySlot, WIREGUARD_OVERHEAD};
 use skep_proto::node::{Node, NodeState};
-use skep_proto::wire::{self, WireId, v1};
+use skep_proto::wire::{self, WireId};
 
 use super::args::DoctorArgs;
 use super::members;
@@ -42,7 +42,7 @@ const COLUMNS: &[Column<Finding>] = &[
     ("FOUND", |it, _| it.found.clone()),
 ];
 
-type Outcome = (Node, Result<v1::DiagnoseNetworkAnswer, RpcError>);
+type Outcome = (Node, Result<wire::DiagnoseNetworkAnswer, RpcError>);
 
 /// How the traffic of containers gets from node to node.
 #[derive(Clone, Copy)]
@@ -83,13 +83,13 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outc
     let mut outcomes: Vec<Outcome> = nodes.map(|node| (node, Ok(Default::default()))).collect();
     let run = rand::random();
     for phase in [
-        v1::DiagnosisPhase::Listen,
-        v1::DiagnosisPhase::Send,
-        v1::DiagnosisPhase::Collect,
+        wire::DiagnosisPhase::Listen,
+        wire::DiagnosisPhase::Send,
+        wire::DiagnosisPhase::Collect,
     ] {
         let taking_part = outcomes.iter_mut().filter(|(_, result)| result.is_ok());
         join_all(taking_part.map(|(node, result)| async move {
-            let request = v1::DiagnoseNetworkRequest {
+            let request = wire::DiagnoseNetworkRequest {
                 node: node.id.to_bytes(),
                 phase: phase.into(),
                 run,

@@ -12,7 +12,7 @@ use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::spec::PublishMode;
 use skep_proto::task::Task;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::commands::models::{self, to_json};
@@ -37,7 +37,7 @@ pub(super) async fn nodes(client: &Client) -> anyhow::Result<Vec<Node>> {
 }
 
 /// Returns the value of `Containers`: the standalone ones, and for an overlay those of all nodes.
-pub(super) fn containers(entry: &v1::NetworkEntry) -> anyhow::Result<Value> {
+pub(super) fn containers(entry: &wire::NetworkEntry) -> anyhow::Result<Value> {
     let network: Network = wire::message(entry.network.clone(), "network")?;
     let containers: Vec<ContainerEndpoint> = wire::list(entry.containers.clone(), "containers")?;
     let shown = containers.iter().map(|it| {

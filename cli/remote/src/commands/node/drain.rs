@@ -11,7 +11,7 @@ use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::rollout::Request;
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::wire::{self, v1, v2};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::commands::maintenance::{self, Stop};
@@ -42,7 +42,7 @@ pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<Exit
 pub(super) async fn plan(client: &Client, args: &DrainArgs) -> anyhow::Result<ExitCode> {
     let node: Node = wire::message(node_lookup::get(client, &args.node).await?.node, "node")?;
     let stop = Stop {
-        kind: v2::StopKind::Drain,
+        kind: wire::StopKind::Drain,
         force: args.force,
         timeout: args.timeout,
     };
@@ -57,10 +57,10 @@ pub(super) async fn warnings(
     node: &str,
     force: bool,
 ) -> anyhow::Result<Vec<String>> {
-    let costs = maintenance::costs(client, node, v2::StopKind::Drain).await?;
+    let costs = maintenance::costs(client, node, wire::StopKind::Drain).await?;
     let mut warnings = cluster::drain_warnings(client, node).await;
     for cost in costs.iter().flatten().filter(|cost| cost.kind != "volume") {
-        let waits = cost.effect() == v2::CostEffect::Wait && !force;
+        let waits = cost.effect() == wire::CostEffect::Wait && !force;
         warnings.push(format!(
             "{}: {}",
             if waits { "Waiting" } else { "Warning" },
@@ -92,7 +92,7 @@ async fn drain(
     let reference = node_lookup::reference(client, &args.node).await?;
     if args.move_volumes {
         // The tasks leave with their volumes, and without their other data.
-        let costs = maintenance::costs(client, &reference, v2::StopKind::Drain).await?;
+        let costs = maintenance::costs(client, &reference, wire::StopKind::Drain).await?;
         for cost in costs.iter().flatten().filter(|cost| cost.kind == "data") {
             output::notice(&format!("Warning: {}", cost.text));
         }
@@ -103,7 +103,7 @@ async fn drain(
         false => Slots::new(),
     };
     let warnings = warnings(client, &reference, args.force).await?;
-    let message = v1::DrainNodeRequest {
+    let message = wire::DrainNodeRequest {
         reference: reference.clone(),
         force: args.force,
         ..Default::default()
@@ -129,7 +129,7 @@ async fn drain(
 
 /// Says why the clients of a service may fail although its tasks run, as a deploy would.
 async fn service_warning(client: &Client, service: ServiceId) -> Option<String> {
-    let message = v1::WatchServiceRequest {
+    let message = wire::WatchServiceRequest {
         reference: service.to_string(),
         rollout: Some(Request::NEWEST.into()),
     };
@@ -142,7 +142,7 @@ async fn service_warning(client: &Client, service: ServiceId) -> Option<String> 
     let outcome = progress.outcome?;
     let is_about_tasks = matches!(
         outcome.state(),
-        v1::RolloutState::Succeeded | v1::RolloutState::InProgress | v1::RolloutState::Failed
+        wire::RolloutState::Succeeded | wire::RolloutState::InProgress | wire::RolloutState::Failed
     );
     let name = &progress.tasks.first()?.service_name;
     (is_about_tasks && !outcome.reason.is_empty())
@@ -248,7 +248,7 @@ async fn tasks(
     services: Vec<String>,
     nodes: Vec<String>,
 ) -> anyhow::Result<Vec<Task>> {
-    let message = v1::ListTasksRequest {
+    let message = wire::ListTasksRequest {
         services,
         nodes,
         ..Default::default()

@@ -4,9 +4,8 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail};
 use skep_client::rpc;
-use skep_proto::message;
 use skep_proto::node::Node;
-use skep_proto::wire::{self, v2};
+use skep_proto::wire;
 use tokio::process::Command;
 
 use crate::commands::client::Client;
@@ -18,7 +17,7 @@ use crate::output;
 pub(super) async fn run(client: &Client, args: MaintainArgs) -> anyhow::Result<ExitCode> {
     let node: Node = wire::message(node_lookup::get(client, &args.node).await?.node, "node")?;
     let stop = Stop {
-        kind: v2::StopKind::Reboot,
+        kind: wire::StopKind::Reboot,
         force: args.force,
         timeout: args.timeout,
     };
@@ -26,10 +25,11 @@ pub(super) async fn run(client: &Client, args: MaintainArgs) -> anyhow::Result<E
     if args.plan {
         stop.print_plan(client, &[node]).await?;
     } else if args.end {
-        let request = message!(v2::AdvanceTurnRequest {
+        let request = wire::AdvanceTurnRequest {
             node: node.id.to_string(),
-            step: v2::TurnStep::Cancel.into()
-        });
+            step: wire::TurnStep::Cancel.into(),
+            ..Default::default()
+        };
         client.api().call(rpc::ADVANCE_TURN, &request).await?;
         output::line(&args.node)?;
     } else {

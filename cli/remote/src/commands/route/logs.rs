@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_client::rpc;
-use skep_proto::message;
 use skep_proto::route::AccessRecord;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::args::LogsArgs;
 use crate::commands::client::Client;
@@ -15,7 +14,7 @@ use crate::output::{self, hangup::stdout_closed};
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// An entry with the name of its node.
-type Line = (String, v2::AccessLogEntry);
+type Line = (String, wire::AccessLogEntry);
 
 pub(super) async fn print(client: &Client, args: LogsArgs) -> anyhow::Result<()> {
     let host = args
@@ -27,12 +26,14 @@ pub(super) async fn print(client: &Client, args: LogsArgs) -> anyhow::Result<()>
         !host.contains(['/', ':']),
         "expected a host such as shop.example.com, not {host:?}"
     );
-    let mut request = message!(v2::ReadAccessLogsRequest {
-        query: Some(message!(v2::AccessLogQuery {
+    let mut request = wire::ReadAccessLogsRequest {
+        query: Some(wire::AccessLogQuery {
             host: host.to_owned(),
             tail: args.tail,
-        })),
-    });
+            ..Default::default()
+        }),
+        ..Default::default()
+    };
     let mut warned = BTreeSet::new();
     let mut limit = args.tail.map_or(usize::MAX, |tail| tail as usize);
     loop {
@@ -64,7 +65,7 @@ pub(super) async fn print(client: &Client, args: LogsArgs) -> anyhow::Result<()>
 /// Reads each log up to where it ends now, and advances `request`.
 async fn read(
     client: &Client,
-    request: &mut v2::ReadAccessLogsRequest,
+    request: &mut wire::ReadAccessLogsRequest,
     warned: &mut BTreeSet<String>,
 ) -> anyhow::Result<Vec<Line>> {
     let (mut lines, mut ends) = (Vec::new(), BTreeMap::new());

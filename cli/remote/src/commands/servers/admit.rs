@@ -8,7 +8,7 @@ use anyhow::{Context, bail};
 use skep_client::rpc;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, Role};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::cluster;
 use super::host::Host;
@@ -79,11 +79,11 @@ pub(super) async fn test_overlay(
     }
 }
 
-pub(super) fn listen_address(advertise: SocketAddr) -> v1::Address {
+pub(super) fn listen_address(advertise: SocketAddr) -> wire::Address {
     SocketAddr::new(unspecified(advertise), advertise.port()).into()
 }
 
-pub(super) async fn tokens(manager: &Client) -> anyhow::Result<v1::JoinTokensAnswer> {
+pub(super) async fn tokens(manager: &Client) -> anyhow::Result<wire::JoinTokensAnswer> {
     Ok(manager.api().query(rpc::JOIN_TOKENS).await?)
 }
 
@@ -95,12 +95,12 @@ async fn join(manager: &Client, host: &Host, address: SocketAddr) -> anyhow::Res
     } else {
         host.say("joining the cluster");
         let tokens = tokens(manager).await?;
-        let message = v1::JoinClusterRequest {
+        let message = wire::JoinClusterRequest {
             token: tokens.worker,
             managers: tokens.managers,
             advertise: Some(address.into()),
             listen: Some(listen_address(address)),
-            availability: v1::Availability::Pause.into(),
+            availability: wire::Availability::Pause.into(),
             labels: [(JOINING.to_owned(), String::new())].into(),
         };
         client.api().call(rpc::JOIN, &message).await?.node
@@ -140,7 +140,7 @@ async fn withdraw(manager: &Client, host: &Host, id: NodeId) -> anyhow::Result<(
     let daemon = host.connect().await?;
     daemon
         .api()
-        .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+        .call(rpc::LEAVE, &wire::LeaveRequest { force: false })
         .await?;
     node::remove(manager, &id.to_string(), true).await?;
     host.say("removed from the cluster again; skep stays installed");

@@ -9,7 +9,7 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::task::{Task, TaskState};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 use tokio::time::Instant;
 
 use crate::commands::client::Client;
@@ -17,11 +17,11 @@ use crate::commands::node_lookup;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub(super) async fn entry(client: &Client) -> anyhow::Result<v1::ClusterEntry> {
+pub(super) async fn entry(client: &Client) -> anyhow::Result<wire::ClusterEntry> {
     Ok(client.api().query(rpc::GET_CLUSTER).await?)
 }
 
-pub(super) async fn status(client: &Client) -> anyhow::Result<v1::StatusAnswer> {
+pub(super) async fn status(client: &Client) -> anyhow::Result<wire::StatusAnswer> {
     Ok(client.api().query(rpc::STATUS).await?)
 }
 

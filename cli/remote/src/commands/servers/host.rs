@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 use tempfile::TempDir;
 use tokio::fs::File;
 use tokio::io::{BufReader, empty};
@@ -222,12 +222,12 @@ impl Host {
 
     /// Connects to the daemon of a member, which must take part in its cluster. The managers' view of its node is not
     /// enough: a cloned machine has the ID of a healthy one.
-    pub(super) async fn connect_member(&self) -> anyhow::Result<(Client, v1::StatusAnswer)> {
+    pub(super) async fn connect_member(&self) -> anyhow::Result<(Client, wire::StatusAnswer)> {
         let client = self.connect().await?;
         let status = cluster::wait(SESSION_TIMEOUT, Duration::ZERO, async || {
             let status = cluster::status(&client).await?;
             ensure!(
-                status.connected || status.state() != v1::LocalState::Active,
+                status.connected || status.state() != wire::LocalState::Active,
                 "its daemon has no session with a manager (its log: journalctl -u skep); if it is a clone of another \
                  node, or joined after the backup that the cluster was restored from, run there: skep swarm leave --force"
             );
@@ -235,7 +235,7 @@ impl Host {
         })
         .await?;
         ensure!(
-            status.state() == v1::LocalState::Active,
+            status.state() == wire::LocalState::Active,
             "{}",
             status.message
         );

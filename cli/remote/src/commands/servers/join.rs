@@ -10,7 +10,7 @@ use skep_proto::cluster::ClusterSpec;
 use skep_proto::encryption::is_public;
 use skep_proto::ids::ClusterId;
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::args::{AddArgs, BootstrapArgs};
 use super::binary::Binaries;
@@ -289,11 +289,11 @@ async fn install(hosts: &[Host]) -> anyhow::Result<()> {
 }
 
 async fn init(client: &Client, address: SocketAddr, spec: &ClusterSpec) -> anyhow::Result<()> {
-    let message = v1::InitRequest {
+    let message = wire::InitRequest {
         advertise: Some(address.into()),
         listen: Some(admit::listen_address(address)),
         spec: Some(spec.into()),
-        availability: v1::Availability::Active.into(),
+        availability: wire::Availability::Active.into(),
         ..Default::default()
     };
     client.api().call(rpc::INIT, &message).await?;

@@ -8,8 +8,7 @@ use anyhow::ensure;
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::cluster;
 use super::host::Login;
@@ -88,10 +87,11 @@ async fn start_move(
     service: ServiceId,
     node: NodeId,
 ) -> anyhow::Result<Option<String>> {
-    let message = message!(v2::MoveTaskRequest {
+    let message = wire::MoveTaskRequest {
         service: service.to_string(),
         node: node.to_string(),
-    });
+        ..Default::default()
+    };
     let obstacle = manager.api().call(rpc::MOVE_TASK, &message).await?.obstacle;
     Ok(Some(obstacle).filter(|reason| !reason.is_empty()))
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::node::Node;
-use skep_proto::wire::{WireId, v1, v2};
+use skep_proto::wire::{self, WireId};
 use zeroize::Zeroizing;
 
 use super::args::RebootArgs;
@@ -39,7 +39,7 @@ pub(super) async fn run(
     let manager = Client::connect(options).await?;
     let nodes = select(&manager, &args).await?;
     let stop = Stop {
-        kind: v2::StopKind::Reboot,
+        kind: wire::StopKind::Reboot,
         force: args.force,
         timeout: args.timeout,
     };
@@ -207,11 +207,11 @@ impl Reboot {
     async fn check_daemon(&self, login: &Login) -> anyhow::Result<()> {
         let client = login.connect_installed().await?;
         let status = cluster::status(&client).await?;
-        if status.state() == v1::LocalState::Locked {
+        if status.state() == wire::LocalState::Locked {
             let key = self.unlock_key.to_string();
             client
                 .api()
-                .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+                .call(rpc::UNLOCK, &wire::UnlockRequest { key })
                 .await?;
         }
         ensure!(status.connected, "its daemon has no session with a manager");

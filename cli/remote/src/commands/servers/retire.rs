@@ -8,7 +8,7 @@ use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::wire::{self, WireId, v1, v2};
+use skep_proto::wire::{self, WireId};
 
 use super::args::UninstallNodeArgs;
 use super::host::{Login, Logins};
@@ -35,7 +35,7 @@ pub(super) async fn run(
     let (first, machines) = (Client::connect(options).await?, Machines::of(options)?);
     let node = cluster::find_node(&first, &args.node).await?;
     let stop = Stop {
-        kind: v2::StopKind::Removal,
+        kind: wire::StopKind::Removal,
         force: args.force,
         timeout: args.timeout.max(TURN_TIMEOUT),
     };
@@ -120,7 +120,7 @@ async fn check_plan(
     node: &Node,
     args: &UninstallNodeArgs,
 ) -> anyhow::Result<()> {
-    let costs = maintenance::costs(manager, &node.id.to_string(), v2::StopKind::Removal).await?;
+    let costs = maintenance::costs(manager, &node.id.to_string(), wire::StopKind::Removal).await?;
     for cost in costs.iter().flatten() {
         let is_accepted = args.force || args.move_volumes;
         ensure!(
@@ -191,7 +191,7 @@ async fn leave(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<(
         let (current, _) = cluster::node(manager, node.id).await?;
         let role = cluster::status(&daemon).await?.role();
         ensure!(
-            current.manager.is_none() && role == v1::Role::Worker,
+            current.manager.is_none() && role == wire::Role::Worker,
             "it is still a manager"
         );
         Ok(())
@@ -201,7 +201,7 @@ async fn leave(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<(
     login.say("leaving the cluster");
     daemon
         .api()
-        .call(rpc::LEAVE, &v1::LeaveRequest { force: false })
+        .call(rpc::LEAVE, &wire::LeaveRequest { force: false })
         .await?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use skep_client::rpc;
 use skep_deploy::client::feature_level;
 use skep_deploy::query;
 use skep_proto::node::{Node, NodeState};
-use skep_proto::wire::{WireId, v1, v2};
+use skep_proto::wire::{self, WireId};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
 
@@ -71,7 +71,7 @@ pub(super) async fn run(
         member.host.say("already runs this binary");
     }
     let stop = Stop {
-        kind: v2::StopKind::DaemonRestart,
+        kind: wire::StopKind::DaemonRestart,
         force: args.force,
         timeout: args.timeout.max(MIN_RESTORE_TIMEOUT),
     };
@@ -160,7 +160,7 @@ impl<'a> Upgrade<'a> {
         let daemons = all_pass(hosts, daemons)?;
         let manager = daemons
             .iter()
-            .find(|daemon| daemon.1.role() == v1::Role::Manager);
+            .find(|daemon| daemon.1.role() == wire::Role::Manager);
         let manager = manager
             .context("name a manager too; it is skipped if it runs this binary")?
             .0
@@ -251,12 +251,12 @@ impl<'a> Upgrade<'a> {
         let left = timeout.saturating_sub(Duration::from_secs(begin.elapsed().as_secs()));
         cluster::wait(left, STABLE, async || {
             let status = cluster::status(&member.client).await?;
-            if status.state() == v1::LocalState::Locked {
+            if status.state() == wire::LocalState::Locked {
                 let key = self.unlock_key.to_string();
                 member
                     .client
                     .api()
-                    .call(rpc::UNLOCK, &v1::UnlockRequest { key })
+                    .call(rpc::UNLOCK, &wire::UnlockRequest { key })
                     .await?;
             }
             ensure!(status.connected, "the daemon has no session with a manager");
@@ -319,7 +319,7 @@ impl<'a> Upgrade<'a> {
     }
 }
 
-async fn connect(host: &Host) -> anyhow::Result<(Client, v1::StatusAnswer)> {
+async fn connect(host: &Host) -> anyhow::Result<(Client, wire::StatusAnswer)> {
     let report = &host.report;
     ensure!(
         report.member.is_some(),

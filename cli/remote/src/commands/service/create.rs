@@ -6,7 +6,7 @@ use skep_client::rpc;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::args::CreateArgs;
 use super::container;
@@ -29,8 +29,8 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
         crate::commands::client::require_cluster_feature(client, feature).await?;
     }
     skep_deploy::client::require_options(client, &spec).await?;
-    let spec = v1::ServiceSpec::from(&spec);
-    let message = v1::CreateServiceRequest {
+    let spec = wire::ServiceSpec::from(&spec);
+    let message = wire::CreateServiceRequest {
         keep_platforms: false,
         spec: Some(spec),
         registry_auth,

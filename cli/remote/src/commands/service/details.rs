@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use serde::Serialize;
 use skep_proto::service::Service;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::networks::NetworkNames;
 use super::options::typed;
@@ -42,7 +42,7 @@ impl ServiceDetails {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: v1::ServiceEntry, names: &NetworkNames) -> anyhow::Result<Self> {
+    pub fn read(entry: wire::ServiceEntry, names: &NetworkNames) -> anyhow::Result<Self> {
         let service = Service::try_from(
             entry
                 .service

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use skep_client::Code;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::args::objects::ListArgs;
 use crate::commands::client::Client;
@@ -47,7 +47,7 @@ fn replicas(row: &ServiceRow) -> String {
 /// Prints services in the order of their names.
 pub(in crate::commands) async fn print(
     client: &Client,
-    entries: Vec<v1::ServiceEntry>,
+    entries: Vec<wire::ServiceEntry>,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
     let is_for_terminal = output::is_terminal_table(args);

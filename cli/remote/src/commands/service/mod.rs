@@ -31,7 +31,7 @@ use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::client::Client;
 use super::objects::for_each;
@@ -81,7 +81,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 async fn ps(client: &Client, args: PsArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
     task::list_with(
         client,
-        v1::ListTasksRequest {
+        wire::ListTasksRequest {
             services: args.services,
             ..Default::default()
         },
@@ -124,11 +124,11 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             mode: change_placement::scaled(name, mode, *replicas)?,
             ..ServiceSpec::clone(&service.spec)
         };
-        let message = v1::UpdateServiceRequest {
+        let message = wire::UpdateServiceRequest {
             client_level: skep_proto::level::KNOWN,
             reference: service.id.to_string(),
             version: None,
-            spec: Some(v1::ServiceSpec::from(&spec)),
+            spec: Some(wire::ServiceSpec::from(&spec)),
             revision: Some(service.revision),
             by: current_user(),
             ..Default::default()
@@ -161,7 +161,7 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.objects, |reference| {
         let gone = &gone;
         async move {
-            let message = v1::RemoveServiceRequest {
+            let message = wire::RemoveServiceRequest {
                 reference: reference.clone(),
                 ..Default::default()
             };

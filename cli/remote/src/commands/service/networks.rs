@@ -6,7 +6,7 @@ use skep_client::{Code, RpcError, rpc};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::Network;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 
@@ -62,7 +62,7 @@ pub(super) async fn network_id(client: &Client, name: &str) -> anyhow::Result<Ne
 }
 
 async fn get(client: &Client, reference: &str) -> anyhow::Result<Network> {
-    let message = v1::GetNetworkRequest {
+    let message = wire::GetNetworkRequest {
         reference: reference.to_owned(),
         alone: true,
         ..Default::default()

@@ -9,8 +9,8 @@ use anyhow::Context;
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use skep_client::{Code, RpcError, rpc};
-use skep_proto::wire::v2;
-use skep_proto::{message, tunnel};
+use skep_proto::tunnel;
+use skep_proto::wire;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -52,9 +52,10 @@ fn ports(text: &str) -> anyhow::Result<Ports> {
 }
 
 pub(super) async fn run(client: &Client, args: PortForwardArgs) -> anyhow::Result<ExitCode> {
-    let request = message!(v2::FindTaskRequest {
-        reference: args.service.clone()
-    });
+    let request = wire::FindTaskRequest {
+        reference: args.service.clone(),
+        ..Default::default()
+    };
     client.api().call(rpc::FIND_TASK, &request).await?;
 
     let mut listeners = Vec::new();
@@ -79,7 +80,7 @@ pub(super) async fn run(client: &Client, args: PortForwardArgs) -> anyhow::Resul
         tokio::select! {
             next = accepted.select_next_some() => match next {
                 Ok((socket, port)) => {
-                    let first = message!(v2::ForwardChunk { reference: args.service.clone(), port: port.into() });
+                    let first = wire::ForwardChunk { reference: args.service.clone(), port: port.into(), ..Default::default() };
                     connections.spawn(forward(client.api(), socket, first));
                 }
                 Err(error) => {
@@ -102,7 +103,7 @@ pub(super) async fn run(client: &Client, args: PortForwardArgs) -> anyhow::Resul
 async fn forward(
     api: skep_client::Client,
     socket: TcpStream,
-    first: v2::ForwardChunk,
+    first: wire::ForwardChunk,
 ) -> Result<(), RpcError> {
     let since = Instant::now();
     let (outgoing, incoming) = loop {

@@ -8,7 +8,7 @@ use anyhow::bail;
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::ids::ServiceId;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::args::RebalanceArgs;
 use super::update::WOULD_CHANGE;
@@ -63,8 +63,8 @@ async fn start(
     client: &Client,
     references: Vec<String>,
     only_try: bool,
-) -> anyhow::Result<v1::RebalanceServicesAnswer> {
-    let message = v1::RebalanceServicesRequest {
+) -> anyhow::Result<wire::RebalanceServicesAnswer> {
+    let message = wire::RebalanceServicesRequest {
         references,
         only_try,
     };
@@ -72,7 +72,7 @@ async fn start(
 }
 
 /// Waits until the rebalance of a service has ended, and checks that each slot runs on its new node.
-async fn wait(client: &Client, id: ServiceId, moves: &[&v1::PlannedMove]) -> anyhow::Result<()> {
+async fn wait(client: &Client, id: ServiceId, moves: &[&wire::PlannedMove]) -> anyhow::Result<()> {
     let id = id.to_string();
     let name = loop {
         let service = query::service(client, &id).await?;
@@ -81,7 +81,7 @@ async fn wait(client: &Client, id: ServiceId, moves: &[&v1::PlannedMove]) -> any
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     };
-    let request = v1::ListTasksRequest {
+    let request = wire::ListTasksRequest {
         services: vec![id],
         only_live: true,
         ..Default::default()

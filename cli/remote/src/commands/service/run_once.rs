@@ -6,8 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::commands::exec::owned::{self, ProcessArgs};
@@ -36,10 +35,11 @@ pub(crate) struct RunArgs {
 pub(super) async fn run(client: &Client, args: RunArgs) -> anyhow::Result<ExitCode> {
     let mut start = args.process.start(args.service, args.command)?;
     start.detach = args.detach;
-    let request = message!(v2::StartRunRequest {
+    let request = wire::StartRunRequest {
         start: Some(start.clone()),
-        entrypoint: args.entrypoint
-    });
+        entrypoint: args.entrypoint,
+        ..Default::default()
+    };
     let job = client.api().call(rpc::START_RUN, &request).await?;
     for warning in &job.warnings {
         output::notice(&format!("Warning: {warning}"));
@@ -50,14 +50,14 @@ pub(super) async fn run(client: &Client, args: RunArgs) -> anyhow::Result<ExitCo
     }
 
     start.reference.clone_from(&job.name);
-    let what = Some(v1::exec_input::What::Start(start.clone()));
-    let first = stream::iter([v1::ExecInput { what }]);
+    let what = Some(wire::exec_input::What::Start(start.clone()));
+    let first = stream::iter([wire::ExecInput { what }]);
     let outcome = owned::attach(&start, |rest| {
         client.api().exchange(rpc::ATTACH_RUN, first.chain(rest))
     })
     .await;
 
-    let request = v1::RemoveServiceRequest {
+    let request = wire::RemoveServiceRequest {
         reference: job.name,
         ..Default::default()
     };

@@ -6,8 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use crate::args::objects::ListArgs;
 use crate::commands::client::Client;
@@ -41,8 +40,8 @@ struct StatsRow {
     processes: u64,
 }
 
-impl From<v2::TaskStats> for StatsRow {
-    fn from(task: v2::TaskStats) -> Self {
+impl From<wire::TaskStats> for StatsRow {
+    fn from(task: wire::TaskStats) -> Self {
         Self {
             id: task.id,
             name: task.name,
@@ -82,9 +81,10 @@ const COLUMNS: &[Column<StatsRow>] = &[
 ];
 
 pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<ExitCode> {
-    let request = message!(v2::GetTaskStatsRequest {
-        references: args.services
-    });
+    let request = wire::GetTaskStatsRequest {
+        references: args.services,
+        ..Default::default()
+    };
     let redraws = output::is_terminal_table(&args.list) && !args.no_stream && !args.list.quiet;
     loop {
         let response = client.api().call(rpc::GET_TASK_STATS, &request).await?;

@@ -10,7 +10,7 @@ use skep_proto::level::Feature;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::{RollbackArgs, UpdateArgs};
 use super::change::{Networks, changed};
@@ -85,7 +85,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     let scales = only_scales(&old.spec, &new, &args);
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
     let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
-    let message = v1::UpdateServiceRequest {
+    let message = wire::UpdateServiceRequest {
         client_level: skep_proto::level::KNOWN,
         keep_platforms: false,
         registry_auth,
@@ -93,7 +93,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         no_resolve_image: args.origin.no_resolve_image,
         reference: old.id.to_string(),
         version: None,
-        spec: Some(v1::ServiceSpec::from(&new)),
+        spec: Some(wire::ServiceSpec::from(&new)),
         revision: Some(old.revision),
         by: current_user(),
         why: args.reason.unwrap_or_default(),
@@ -154,7 +154,7 @@ fn only_scales(old: &ServiceSpec, new: &ServiceSpec, args: &UpdateArgs) -> bool 
 }
 
 /// The job of `--before-update IMAGE COMMAND`.
-fn job(typed: &[String]) -> anyhow::Result<v1::JobBefore> {
+fn job(typed: &[String]) -> anyhow::Result<wire::JobBefore> {
     let [image, command] = typed else {
         bail!(
             "--before-update takes an image and a command, as in: --before-update shop:2 './migrate --all'"
@@ -162,22 +162,22 @@ fn job(typed: &[String]) -> anyhow::Result<v1::JobBefore> {
     };
     let words = read::container::command(command);
     let words = words.map_err(|error| anyhow!("--before-update: {error}"))?;
-    Ok(v1::JobBefore {
+    Ok(wire::JobBefore {
         image: image.clone(),
         args: words.0,
     })
 }
 
-fn auth_from(requested: Option<AuthFromArg>) -> v1::RegistryAuthFrom {
+fn auth_from(requested: Option<AuthFromArg>) -> wire::RegistryAuthFrom {
     match requested {
-        None | Some(AuthFromArg::Spec) => v1::RegistryAuthFrom::Spec,
-        Some(AuthFromArg::PreviousSpec) => v1::RegistryAuthFrom::PreviousSpec,
+        None | Some(AuthFromArg::Spec) => wire::RegistryAuthFrom::Spec,
+        Some(AuthFromArg::PreviousSpec) => wire::RegistryAuthFrom::PreviousSpec,
     }
 }
 
 async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let old = query::service(client, &args.service).await?;
-    let message = v1::RollbackServiceRequest {
+    let message = wire::RollbackServiceRequest {
         reference: old.id.to_string(),
         to: args.to,
         revision: Some(old.revision),
@@ -197,7 +197,7 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
 async fn plan(
     client: &Client,
     old: &Service,
-    response: v1::UpdateServiceAnswer,
+    response: wire::UpdateServiceAnswer,
 ) -> anyhow::Result<ExitCode> {
     warn(&response);
     let new = ServiceSpec::try_from(response.spec.context("the response has no spec")?)?;
@@ -220,7 +220,7 @@ async fn plan(
 async fn follow(
     client: &Client,
     old: &Service,
-    response: &v1::UpdateServiceAnswer,
+    response: &wire::UpdateServiceAnswer,
     kind: RequestKind,
     wait: WaitArgs,
 ) -> anyhow::Result<ExitCode> {
@@ -255,7 +255,7 @@ async fn follow(
     watch::rollout(client, &id, request, wait).await
 }
 
-pub(super) fn warn(response: &v1::UpdateServiceAnswer) {
+pub(super) fn warn(response: &wire::UpdateServiceAnswer) {
     for warning in &response.warnings {
         output::notice(&format!("Warning: {warning}"));
     }

@@ -11,7 +11,7 @@ use skep_image::registry::Reference;
 use skep_proto::image::Digest;
 use skep_proto::level::ClusterFeature;
 use skep_proto::spec::PLATFORM_LABEL;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use crate::commands::build::args::BuildArgs;
 use crate::commands::build::{context, image};
@@ -196,7 +196,7 @@ async fn required_platform(
 /// Waits until a second node has the image, so that no rollout depends on this one, or says why none can.
 async fn replicate(client: &Client, name: &str, digest: Digest, quiet: bool) -> anyhow::Result<()> {
     let mut is_announced = quiet;
-    let request = v1::ReplicateImageRequest {
+    let request = wire::ReplicateImageRequest {
         image: digest.0.to_vec(),
     };
     let reason = loop {

@@ -9,7 +9,6 @@ use skep_deploy::stack::apply::{
     result_of_failure,
 };
 use skep_deploy::stack::{DesiredStack, Plan, Project, StackBuild};
-use skep_proto::message;
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
@@ -159,11 +158,12 @@ fn release_options(args: ReleaseArgs) -> ReleaseOptions {
             .iter()
             .find_map(|name| std::env::var(name).ok())
     };
-    message!(ReleaseOptions {
+    ReleaseOptions {
         atomic: args.atomic,
         reason: args.reason.unwrap_or_default(),
         commit: args.commit.or_else(from_ci).unwrap_or_default(),
-    })
+        ..Default::default()
+    }
 }
 
 /// Runs a step that changes no service within the deadline.

@@ -7,9 +7,8 @@ use serde::Serialize;
 use skep_client::rpc;
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{self, Session, result_of_failure};
-use skep_proto::message;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::args::{NamedArgs, RollbackArgs};
 use super::deploy::connect;
@@ -64,9 +63,10 @@ const COLUMNS: &[Column<ReleaseRow>] = &[
 
 pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<ExitCode> {
     let stack = &args.stack;
-    let request = message!(v2::ListReleasesRequest {
-        stack: stack.clone()
-    });
+    let request = wire::ListReleasesRequest {
+        stack: stack.clone(),
+        ..Default::default()
+    };
     let releases = client
         .api()
         .call(rpc::LIST_RELEASES, &request)

@@ -17,7 +17,7 @@ use anyhow::bail;
 use serde::Serialize;
 use skep_deploy::stack::{NAMESPACE, apply};
 use skep_proto::service::Service;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::logs::args::LogsArgs;
@@ -115,13 +115,13 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn stack_of(entry: &v1::ServiceEntry) -> Option<String> {
+fn stack_of(entry: &wire::ServiceEntry) -> Option<String> {
     let spec = entry.service.as_ref()?.spec.as_ref()?;
     spec.labels.get(NAMESPACE).cloned()
 }
 
 /// Returns the services of a stack; a stack without services does not exist.
-async fn entries_of(client: &Client, stack: &str) -> anyhow::Result<Vec<v1::ServiceEntry>> {
+async fn entries_of(client: &Client, stack: &str) -> anyhow::Result<Vec<wire::ServiceEntry>> {
     let entries = apply::services(client, Some(stack)).await?;
     if entries.is_empty() {
         bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
@@ -154,7 +154,7 @@ async fn show_logs(client: &Client, mut args: LogsArgs) -> anyhow::Result<ExitCo
 
 async fn ps(client: &Client, args: NamedArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
     let ids = service_ids(client, &args.stack).await?;
-    let filter = v1::ListTasksRequest {
+    let filter = wire::ListTasksRequest {
         services: ids,
         ..Default::default()
     };

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::{ArgAction, Args};
 use skep_client::rpc;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::commands::client::{Client, show_warnings};
 use crate::output;
@@ -41,7 +41,7 @@ pub struct CommitArgs {
 }
 
 pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<ExitCode> {
-    let request = v1::CommitContainerRequest {
+    let request = wire::CommitContainerRequest {
         reference: args.container,
         author: args.author.unwrap_or_default(),
         message: args.message.unwrap_or_default(),
@@ -54,7 +54,7 @@ pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<Exi
     let digest = wire::digest(&image.digest, "digest")?.to_string();
     if let Some(name) = args.image {
         let reference = digest.clone();
-        let request = v1::TagImageRequest { reference, name };
+        let request = wire::TagImageRequest { reference, name };
         let response = client.api().call(rpc::TAG_IMAGE, &request).await;
         let response = response
             .with_context(|| format!("the image {digest} is stored, but cannot be named"))?;

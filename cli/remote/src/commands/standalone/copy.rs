@@ -8,7 +8,7 @@ use anyhow::{Context, bail, ensure};
 use futures_util::{StreamExt, stream};
 use skep_client::{Code, Method, Responses, RpcError, Streamed, rpc};
 use skep_fs::archive::{Mounts, Owners, Root, last_name};
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
 use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 
 use super::args::CpArgs;
@@ -23,9 +23,9 @@ const STANDARD_STREAM: &str = "-";
 
 /// The calls that reach the files of a container.
 struct Methods {
-    stat: Method<v1::ContainerPath, v1::PathInfo>,
-    read: Method<v1::ReadPathRequest, Streamed<v1::ArchiveChunk>>,
-    write: Method<Streamed<v1::WritePathRequest>, v1::ExecNothing>,
+    stat: Method<wire::ContainerPath, wire::PathInfo>,
+    read: Method<wire::ReadPathRequest, Streamed<wire::ArchiveChunk>>,
+    write: Method<Streamed<wire::WritePathRequest>, wire::ExecNothing>,
 }
 
 const ON_NODE: Methods = Methods {
@@ -40,11 +40,11 @@ const IN_CLUSTER: Methods = Methods {
 };
 
 /// Splits `CONTAINER:PATH`. As in Docker, a local path with a colon starts with `/` or `.`.
-fn in_container(text: &str) -> Option<v1::ContainerPath> {
+fn in_container(text: &str) -> Option<wire::ContainerPath> {
     let (reference, path) = text
         .split_once(':')
         .filter(|_| !text.starts_with(['/', '.']))?;
-    Some(v1::ContainerPath {
+    Some(wire::ContainerPath {
         reference: reference.to_owned(),
         path: path.to_owned(),
     })
@@ -81,9 +81,9 @@ fn place(
 async fn stat(
     client: &Client,
     methods: &Methods,
-    at: &mut v1::ContainerPath,
+    at: &mut wire::ContainerPath,
     follows: bool,
-) -> Result<v1::PathInfo, RpcError> {
+) -> Result<wire::PathInfo, RpcError> {
     let info = client.api().call(methods.stat, &*at).await?;
     if !follows || info.link_target.is_empty() {
         return Ok(info);
@@ -92,7 +92,7 @@ async fn stat(
     client.api().call(methods.stat, &*at).await
 }
 
-fn is_directory(info: &v1::PathInfo) -> bool {
+fn is_directory(info: &wire::PathInfo) -> bool {
     // The node's S_IFMT and S_IFDIR.
     info.mode & 0o170_000 == 0o040_000
 }
@@ -109,10 +109,13 @@ pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode
 
 pub(crate) async fn task_cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
     // All calls of a copy have to reach the same task.
-    let pinned = async |v1::ContainerPath { reference, path }| {
-        let request = skep_proto::message!(v2::FindTaskRequest { reference });
+    let pinned = async |wire::ContainerPath { reference, path }| {
+        let request = wire::FindTaskRequest {
+            reference,
+            ..Default::default()
+        };
         let reference = client.api().call(rpc::FIND_TASK, &request).await?.id;
-        anyhow::Ok(v1::ContainerPath { reference, path })
+        anyhow::Ok(wire::ContainerPath { reference, path })
     };
     match (in_container(&args.source), in_container(&args.target)) {
         (Some(source), None) => download(client, &IN_CLUSTER, pinned(source).await?, &args).await?,
@@ -125,8 +128,8 @@ pub(crate) async fn task_cp(client: &Client, args: CpArgs) -> anyhow::Result<Exi
 async fn read(
     client: &Client,
     methods: &Methods,
-    request: v1::ReadPathRequest,
-) -> anyhow::Result<Responses<v1::ArchiveChunk>> {
+    request: wire::ReadPathRequest,
+) -> anyhow::Result<Responses<wire::ArchiveChunk>> {
     Ok(client.api().stream(methods.read, &request).await?)
 }
 
@@ -145,7 +148,7 @@ fn follow_links(path: &str) -> anyhow::Result<String> {
 async fn download(
     client: &Client,
     methods: &Methods,
-    mut source: v1::ContainerPath,
+    mut source: wire::ContainerPath,
     args: &CpArgs,
 ) -> anyhow::Result<()> {
     let written = source.path.clone();
@@ -158,7 +161,7 @@ async fn download(
         _ => follow_links(&args.target)?,
     };
     let (directory, name) = place(&written, is_directory(&info), &target, existing)?;
-    let request = v1::ReadPathRequest {
+    let request = wire::ReadPathRequest {
         source: Some(source),
         name: name.to_string_lossy().into_owned(),
         without_mounts: false,
@@ -222,7 +225,7 @@ fn packer(args: &CpArgs, target: &str, existing: Option<bool>) -> anyhow::Result
 async fn upload(
     client: &Client,
     methods: &Methods,
-    mut target: v1::ContainerPath,
+    mut target: wire::ContainerPath,
     args: &CpArgs,
 ) -> anyhow::Result<()> {
     let existing = match stat(client, methods, &mut target, true).await {
@@ -233,11 +236,11 @@ async fn upload(
     let (directory, pack) = packer(args, &target.path, existing)?;
     target.path = directory.to_string_lossy().into_owned();
     let owners = if args.archive {
-        v1::FileOwners::Unspecified
+        wire::FileOwners::Unspecified
     } else {
-        v1::FileOwners::Root
+        wire::FileOwners::Root
     };
-    let first = v1::WritePathRequest {
+    let first = wire::WritePathRequest {
         directory: Some(target),
         owners: owners.into(),
         bytes: Vec::new(),
@@ -247,7 +250,7 @@ async fn upload(
     let (done, packed) = tokio::sync::oneshot::channel();
     // Not a blocking task, which would keep this process alive while it reads the standard input.
     std::thread::spawn(move || drop(done.send(pack(&mut output).and_then(|()| output.flush()))));
-    let chunks = ReaderStream::with_capacity(reader, CHUNK).map(|bytes| v1::WritePathRequest {
+    let chunks = ReaderStream::with_capacity(reader, CHUNK).map(|bytes| wire::WritePathRequest {
         bytes: bytes.unwrap_or_default().into(),
         ..Default::default()
     });
@@ -274,8 +277,8 @@ pub(super) async fn export(
         "refusing to write an archive to a terminal: use --output or redirect"
     );
     let path = "/".to_owned();
-    let request = v1::ReadPathRequest {
-        source: Some(v1::ContainerPath { reference, path }),
+    let request = wire::ReadPathRequest {
+        source: Some(wire::ContainerPath { reference, path }),
         name: String::new(),
         without_mounts: true,
     };
@@ -284,7 +287,7 @@ pub(super) async fn export(
 }
 
 pub(super) async fn diff(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
-    let request = v1::InspectContainerRequest { reference };
+    let request = wire::InspectContainerRequest { reference };
     let mut messages = client.api().stream(rpc::LIST_CHANGES, &request).await?;
     while let Some(message) = messages.message().await? {
         for change in message.changes {

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail, ensure};
 use skep_client::{Code, rpc};
 use skep_proto::spec::profiles;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
 use super::{ignored, spec};
@@ -91,7 +91,7 @@ pub(super) async fn create(
     }
     let cgroup = &spec.task.container.cgroup;
     ignored::warn(client, cgroup.swappiness.is_some(), cgroup.oom_kill_disable).await;
-    let request = v1::CreateContainerRequest {
+    let request = wire::CreateContainerRequest {
         name: name.unwrap_or_default().trim_start_matches('/').to_owned(),
         spec: Some((&spec).into()),
         platform,
@@ -123,7 +123,7 @@ pub(super) async fn create(
 
 async fn create_from(
     client: &Client,
-    request: v1::CreateContainerRequest,
+    request: wire::CreateContainerRequest,
     image: &str,
     policy: PullArg,
     quiet: bool,
@@ -139,9 +139,11 @@ async fn create_from(
     if !quiet {
         output::notice(&format!("Pulling {image}"));
     }
-    let pull = v1::PullRequest {
+    let pull = wire::PullRequest {
         name: image.to_owned(),
-        auth: login::of_image(image)?.as_ref().map(v1::RegistryAuth::from),
+        auth: login::of_image(image)?
+            .as_ref()
+            .map(wire::RegistryAuth::from),
         platform: request.platform.clone(),
         prefer_cluster: policy != PullArg::Always,
     };
@@ -155,8 +157,11 @@ async fn create_from(
 }
 
 /// Returns why the container did not start, if it did not.
-async fn start_one(client: &Client, reference: String) -> anyhow::Result<Option<v1::ExecFailure>> {
-    let request = v1::StartContainerRequest { reference };
+async fn start_one(
+    client: &Client,
+    reference: String,
+) -> anyhow::Result<Option<wire::ExecFailure>> {
+    let request = wire::StartContainerRequest { reference };
     Ok(client
         .api()
         .call(rpc::START_CONTAINER, &request)
@@ -172,7 +177,7 @@ async fn follow(
     args: SessionArgs,
     starts: bool,
 ) -> anyhow::Result<ExitCode> {
-    let start = v1::ExecStart {
+    let start = wire::ExecStart {
         reference: reference.clone(),
         interactive: streams.input,
         terminal: streams.tty.then(exec::terminal_size),
@@ -203,8 +208,8 @@ async fn look_up(
     client: &Client,
     reference: String,
     input: bool,
-) -> anyhow::Result<(v1::ContainerEntry, Streams)> {
-    let request = v1::InspectContainerRequest { reference };
+) -> anyhow::Result<(wire::ContainerEntry, Streams)> {
+    let request = wire::InspectContainerRequest { reference };
     let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let options = entry.standalone.as_ref().and_then(|it| it.options.as_ref());
@@ -241,7 +246,7 @@ pub(super) async fn attach(client: &Client, args: AttachArgs) -> anyhow::Result<
     let (entry, streams) = look_up(client, args.container, !args.no_stdin).await?;
     let state = entry.state();
     ensure!(
-        state == v1::ContainerState::Running,
+        state == wire::ContainerState::Running,
         "cannot attach to container {}: it is {}",
         entry.name,
         crate::commands::docker::state_name(state)

@@ -15,7 +15,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use skep_client::{Code, rpc};
 use skep_proto::spec::{PortSpec, Protocol, ResourceChange};
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::client::Client;
 use super::objects::for_each;
@@ -52,7 +52,7 @@ pub(crate) async fn execute(
             for_each(&containers, |it| wait(client, it)).await
         }
         StandaloneSubcommand::Rename { container, name } => {
-            let request = v1::RenameContainerRequest {
+            let request = wire::RenameContainerRequest {
                 reference: container,
                 name,
             };
@@ -84,7 +84,7 @@ async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> 
     )
     .await;
     for_each(&args.containers, |reference| async move {
-        let request = v1::UpdateContainerRequest {
+        let request = wire::UpdateContainerRequest {
             reference: reference.clone(),
             restart: args.restart.map(|it| it.to_string()).unwrap_or_default(),
             resources: Some(resources.into()),
@@ -103,7 +103,7 @@ async fn stop(client: &Client, args: &StopArgs, starts: bool) -> anyhow::Result<
             .saturating_mul(1000)
     };
     let one = |reference: String| async move {
-        let request = v1::StopContainerRequest {
+        let request = wire::StopContainerRequest {
             reference: reference.clone(),
             signal: args.signal,
             timeout_ms: args.timeout.map(millis),
@@ -138,7 +138,7 @@ async fn stop(client: &Client, args: &StopArgs, starts: bool) -> anyhow::Result<
 
 async fn remove(client: &Client, args: &RmArgs) -> anyhow::Result<ExitCode> {
     for_each(&args.containers, |reference| async move {
-        let request = v1::RemoveContainerRequest {
+        let request = wire::RemoveContainerRequest {
             reference: reference.clone(),
             force: args.force,
             volumes: args.volumes,
@@ -156,9 +156,9 @@ async fn remove(client: &Client, args: &RmArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn wait(client: &Client, reference: String) -> anyhow::Result<()> {
-    let request = v1::WaitContainerRequest {
+    let request = wire::WaitContainerRequest {
         reference,
-        condition: v1::WaitCondition::Unspecified.into(),
+        condition: wire::WaitCondition::Unspecified.into(),
     };
     let mut exits = client.api().stream(rpc::WAIT_CONTAINER, &request).await?;
     match exits.message().await? {
@@ -174,7 +174,7 @@ async fn ports(
 ) -> anyhow::Result<ExitCode> {
     let wanted = only.as_deref().map(read::target_port).transpose();
     let wanted = wanted.map_err(anyhow::Error::msg)?;
-    let request = v1::InspectContainerRequest { reference };
+    let request = wire::InspectContainerRequest { reference };
     let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let mut ports: Vec<PortSpec> = super::docker::published_ports(&entry)?;

@@ -6,7 +6,7 @@ use anyhow::Context;
 use skep_client::rpc;
 use skep_machine::listen_addr::{self, AddressArgs, Host};
 use skep_proto::channel::has_address;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::output;
@@ -63,7 +63,7 @@ impl Addresses {
         let Some(address) = own.map(wire::address_bytes) else {
             return Ok(());
         };
-        let request = v1::SetDataPathRequest { address };
+        let request = wire::SetDataPathRequest { address };
         let set = client.api().call(rpc::SET_DATA_PATH, &request).await;
         set.map(drop).context(
             "this node is in the cluster, but its overlay traffic uses the advertise address, not --data-path-addr",

@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use skep_client::rpc;
 use skep_proto::ids::{ClusterId, NodeId};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
@@ -68,7 +68,7 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
 async fn receive(client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     let mut chunks = client
         .api()
-        .stream(rpc::BACK_UP_CLUSTER, &v1::BackupRequest {})
+        .stream(rpc::BACK_UP_CLUSTER, &wire::BackupRequest {})
         .await?;
     while let Some(chunk) = chunks.message().await? {
         out.write_all(&chunk.bytes)
@@ -160,9 +160,9 @@ async fn send(
              they reconnect by themselves only after a restore with --control-port {former}"
         ));
     }
-    let first = v1::RestoreChunk {
+    let first = wire::RestoreChunk {
         bytes: Vec::new(),
-        advertise: advertise.map(v1::Address::from),
+        advertise: advertise.map(wire::Address::from),
         listen: Some(listen.into()),
     };
     let chunks = std::iter::once(first).chain(chunks(file));
@@ -209,12 +209,12 @@ fn tokens_warning(backup: &Backup) -> String {
 }
 
 /// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.
-fn chunks(mut file: impl Read) -> impl Iterator<Item = v1::RestoreChunk> {
+fn chunks(mut file: impl Read) -> impl Iterator<Item = wire::RestoreChunk> {
     std::iter::from_fn(move || {
         let mut bytes = vec![0; CHUNK];
         let read = file.read(&mut bytes).ok().filter(|read| *read > 0)?;
         bytes.truncate(read);
-        Some(v1::RestoreChunk {
+        Some(wire::RestoreChunk {
             bytes,
             ..v1::RestoreChunk::default()
         })
@@ -222,7 +222,7 @@ fn chunks(mut file: impl Read) -> impl Iterator<Item = v1::RestoreChunk> {
 }
 
 /// Prints that this node is the only manager, and how to add more.
-pub fn report_recovered(response: &v1::InitAnswer) -> anyhow::Result<ExitCode> {
+pub fn report_recovered(response: &wire::InitAnswer) -> anyhow::Result<ExitCode> {
     let node = wire::id::<NodeId>(&response.node, "node")?;
     let cluster = wire::id::<ClusterId>(&response.cluster, "cluster")?;
     let manager = SocketAddr::try_from(response.advertise.clone().unwrap_or_default())?;

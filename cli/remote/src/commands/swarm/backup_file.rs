@@ -9,8 +9,8 @@ use skep_proto::ids::ClusterId;
 use skep_proto::node::Node;
 use skep_proto::state_file::{self, BackupError};
 use skep_proto::token::{StoredToken, Token};
-use skep_proto::wire::v1::object::Object;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::object::Object;
 
 /// The summary of a verified backup.
 #[derive(Debug, Default)]
@@ -49,7 +49,8 @@ impl Backup {
     }
 
     fn add(&mut self, record: &[u8]) -> anyhow::Result<()> {
-        let Some(v1::record::Content::Object(stored)) = v1::Record::decode(record)?.content else {
+        let Some(wire::record::Content::Object(stored)) = wire::Record::decode(record)?.content
+        else {
             return Ok(());
         };
         match stored.object {

@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 use skep_client::rpc;
 use skep_docker::pem;
 use skep_proto::channel::root_digest;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::CaArgs;
 use crate::commands::client::Client;
@@ -32,7 +32,7 @@ pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
 /// Returns an error to show to the user.
 pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> {
     let expiry = args.cert_expiry.map(|it| it.as_millis());
-    let begin = v1::SwarmRootRequest {
+    let begin = wire::SwarmRootRequest {
         force_rotate: None,
         rotate: true,
         certificate_expiry_ms: expiry.map(|it| u64::try_from(it).unwrap_or(u64::MAX)),
@@ -53,7 +53,7 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        state = request_root(client, &v1::SwarmRootRequest::default()).await?;
+        state = request_root(client, &wire::SwarmRootRequest::default()).await?;
     }
     output::line(pem(&state.root).trim_end())?;
     Ok(ExitCode::SUCCESS)
@@ -61,13 +61,13 @@ pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> 
 
 async fn request_root(
     client: &Client,
-    message: &v1::SwarmRootRequest,
-) -> anyhow::Result<v1::SwarmRootAnswer> {
+    message: &wire::SwarmRootRequest,
+) -> anyhow::Result<wire::SwarmRootAnswer> {
     Ok(client.api().call(rpc::SWARM_ROOT, message).await?)
 }
 
 /// Formats the rotation's progress in Docker's wording.
-fn progress_lines(state: &v1::SwarmRootAnswer) -> Vec<String> {
+fn progress_lines(state: &wire::SwarmRootAnswer) -> Vec<String> {
     let newest = state.next.as_ref().unwrap_or(&state.root);
     let digest = HEXLOWER.encode(&root_digest(newest));
     let mut lines = vec![

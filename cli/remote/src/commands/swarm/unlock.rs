@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use skep_client::rpc;
 use skep_proto::unlock::UnlockKey;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::UnlockKeyArgs;
 use crate::commands::client::Client;
@@ -18,12 +18,12 @@ use skep_fs::input;
 pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let status = client.api().query(rpc::STATUS).await?;
     match status.state() {
-        v1::LocalState::Locked => {}
-        v1::LocalState::Inactive => bail!("this node is not in a cluster"),
+        wire::LocalState::Locked => {}
+        wire::LocalState::Inactive => bail!("this node is not in a cluster"),
         _ => bail!("this node is not locked"),
     }
     let key = tokio::task::spawn_blocking(read).await??;
-    let message = v1::UnlockRequest {
+    let message = wire::UnlockRequest {
         key: key.to_string(),
     };
     client.api().call(rpc::UNLOCK, &message).await?;
@@ -68,8 +68,8 @@ pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<v1::UnlockKeyAnswer> {
-    let message = v1::UnlockKeyRequest {
+pub async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<wire::UnlockKeyAnswer> {
+    let message = wire::UnlockKeyRequest {
         rotate,
         ..Default::default()
     };

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use skep_client::{Prune, rpc};
 use skep_proto::ids::{ClusterId, NodeId};
-use skep_proto::wire::successor::DescribeAnswer;
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
+use skep_proto::wire::DescribeAnswer;
 
 use super::args::{DfArgs, InfoArgs, PruneArgs};
 use crate::commands::client::Client;
@@ -20,7 +20,7 @@ use crate::output::{self, Column, Format, ListLayout};
 
 /// The status of a daemon and the description of its machine.
 struct SystemInfo {
-    status: v1::StatusAnswer,
+    status: wire::StatusAnswer,
     machine: DescribeAnswer,
     /// The numbers of managers and nodes, if this node is a manager that can list them.
     nodes: Option<(usize, usize)>,
@@ -30,18 +30,18 @@ async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
     let status = client.api().query(rpc::STATUS).await?;
     let machine = client.api().query(rpc::DESCRIBE).await?;
     // A stale read works on a manager without a quorum.
-    let stale = v1::ListNodesRequest {
-        read: Some(v1::Read { stale: true }),
+    let stale = wire::ListNodesRequest {
+        read: Some(wire::Read { stale: true }),
         references: Vec::new(),
     };
-    let nodes = if status.role() == v1::Role::Manager {
+    let nodes = if status.role() == wire::Role::Manager {
         client.api().once().call(rpc::LIST_NODES, &stale).await.ok()
     } else {
         None
     };
     let nodes = nodes.map(|response| {
         let nodes = response.nodes;
-        let manages = |entry: &&v1::NodeEntry| {
+        let manages = |entry: &&wire::NodeEntry| {
             let node = entry.node.as_ref();
             node.is_some_and(|node| node.manager.is_some())
         };
@@ -83,13 +83,13 @@ fn id<T: wire::WireId + ToString>(bytes: Option<&Vec<u8>>, field: &str) -> anyho
 fn fields(about: &SystemInfo) -> anyhow::Result<Value> {
     let (status, machine) = (&about.status, &about.machine);
     let containers = [machine.running, machine.paused, machine.stopped];
-    let manager = status.role() == v1::Role::Manager;
+    let manager = status.role() == wire::Role::Manager;
     let swarm = match status.state() {
-        v1::LocalState::Active => "active",
-        v1::LocalState::Locked => "locked",
-        v1::LocalState::Pending => "pending",
-        v1::LocalState::Error => "error",
-        v1::LocalState::Inactive | v1::LocalState::Unspecified => "inactive",
+        wire::LocalState::Active => "active",
+        wire::LocalState::Locked => "locked",
+        wire::LocalState::Pending => "pending",
+        wire::LocalState::Error => "error",
+        wire::LocalState::Inactive | wire::LocalState::Unspecified => "inactive",
     };
     let warnings: Vec<String> = machine
         .features
@@ -248,7 +248,7 @@ fn reclaimable(row: &UsageRow) -> String {
     }
 }
 
-async fn fetch_usage(client: &Client) -> anyhow::Result<v1::StoredAnswer> {
+async fn fetch_usage(client: &Client) -> anyhow::Result<wire::StoredAnswer> {
     Ok(client.api().query(rpc::STORED).await?)
 }
 
@@ -261,7 +261,7 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
     if args.verbose {
         return usage::show(client, &stored, &args.list).await;
     }
-    let row = |kind, usage: Option<v1::Usage>| {
+    let row = |kind, usage: Option<wire::Usage>| {
         let usage = usage.unwrap_or_default();
         UsageRow {
             kind,
@@ -354,9 +354,9 @@ mod tests {
 
     #[test]
     fn info_shows_node_and_manager_addresses() {
-        let at = |text: &str| v1::Address::from(text.parse::<SocketAddr>().expect(text));
+        let at = |text: &str| wire::Address::from(text.parse::<SocketAddr>().expect(text));
         let about = SystemInfo {
-            status: v1::StatusAnswer {
+            status: wire::StatusAnswer {
                 advertise: Some(at("192.0.2.7:2377")),
                 managers: vec![at("192.0.2.1:2377"), at("192.0.2.1:2377")],
                 ..Default::default()
@@ -375,20 +375,21 @@ mod tests {
     #[test]
     fn a_node_without_a_cluster_reports_that_and_missing_kernel_features() {
         let about = SystemInfo {
-            status: v1::StatusAnswer {
-                state: v1::LocalState::Inactive.into(),
+            status: wire::StatusAnswer {
+                state: wire::LocalState::Inactive.into(),
                 hostname: "n1".into(),
                 ..Default::default()
             },
-            machine: skep_proto::message!(DescribeAnswer {
+            machine: DescribeAnswer {
                 cgroups: "hybrid".into(),
                 controllers: vec!["cpu".into(), "memory".into()],
                 memory: 2 << 30,
-                features: vec![v1::Feature {
+                features: vec![wire::Feature {
                     name: "vxlan".into(),
                     present: false,
                 }],
-            }),
+                ..Default::default()
+            },
             nodes: None,
         };
         let text = text(&fields(&about).expect("fields"));

@@ -6,8 +6,7 @@ use std::process::ExitCode;
 use clap::Args;
 use futures_util::{StreamExt, stream};
 use skep_client::rpc;
-use skep_proto::message;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
 
 use crate::commands::client::Client;
 use crate::commands::exec::owned::{self, ProcessArgs};
@@ -45,16 +44,20 @@ pub(super) async fn run(client: &Client, mut args: DebugArgs) -> anyhow::Result<
         None
     };
     let start = args.process.start(args.task, args.command)?;
-    let first = message!(v2::DebugInput {
+    let first = wire::DebugInput {
         start: Some(start.clone()),
-        image: Some(v1::ImageRef {
+        image: Some(wire::ImageRef {
             name: args.image,
-            digest: None
+            digest: None,
         }),
-        auth: auth.as_ref().map(v1::RegistryAuth::from),
-    });
+        auth: auth.as_ref().map(wire::RegistryAuth::from),
+        ..Default::default()
+    };
     owned::attach(&start, |rest| {
-        let rest = rest.map(|input| message!(v2::DebugInput { input: Some(input) }));
+        let rest = rest.map(|input| wire::DebugInput {
+            input: Some(input),
+            ..Default::default()
+        });
         client
             .api()
             .exchange(rpc::DEBUG_TASK, stream::iter([first]).chain(rest))

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use serde::Serialize;
 use skep_client::rpc;
-use skep_proto::wire::v1;
+use skep_proto::wire;
 
 use super::args::WhyArgs;
 use crate::commands::client::Client;
@@ -46,7 +46,7 @@ const COLUMNS: &[Column<RefusalRow>] = &[
 
 /// Explains why a task is not running.
 pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCode> {
-    let message = v1::GetRequest {
+    let message = wire::GetRequest {
         reference: args.task,
         read: None,
     };

@@ -6,10 +6,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use skep_client::rpc;
-use skep_proto::message;
 use skep_proto::option::BackupOptions;
 use skep_proto::unit::duration_text;
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
 use tokio_stream::StreamExt;
 
 use super::args::{BackupArgs, RestoreArgs};
@@ -22,7 +21,7 @@ const MODE: u32 = 0o600;
 
 /// Fails if another node has a volume's current data: a nightly job would save old data unnoticed.
 pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Result<()> {
-    let message = v1::GetVolumeRequest {
+    let message = wire::GetVolumeRequest {
         name: name.to_owned(),
     };
     let status = client.api().call(rpc::GET_VOLUME, &message).await?.status;
@@ -30,9 +29,10 @@ pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Resu
         return Ok(());
     }
 
-    let message = message!(v2::InspectBackupSourceRequest {
-        volume: name.to_owned()
-    });
+    let message = wire::InspectBackupSourceRequest {
+        volume: name.to_owned(),
+        ..Default::default()
+    };
     let source = client
         .api()
         .call(rpc::INSPECT_BACKUP_SOURCE, &message)
@@ -57,10 +57,11 @@ pub(super) async fn capture(
 ) -> anyhow::Result<ExitCode> {
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let max_pause = max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE);
-    let message = message!(v2::CaptureVolumeRequest {
+    let message = wire::CaptureVolumeRequest {
         name: args.name,
         max_pause_ms: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX),
-    });
+        ..Default::default()
+    };
     let mut chunks = client.api().stream(rpc::CAPTURE_VOLUME, &message).await?;
     let pause_ms = loop {
         let chunk = chunks.message().await?;
@@ -82,7 +83,7 @@ pub(super) async fn capture(
 pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let name = args.name;
-    let message = v1::BackUpVolumeRequest { name: name.clone() };
+    let message = wire::BackUpVolumeRequest { name: name.clone() };
     let mut chunks = client.api().stream(rpc::BACK_UP_VOLUME, &message).await?;
     let summary = loop {
         let chunk = chunks.message().await?;
@@ -112,14 +113,14 @@ pub(super) async fn restore(client: &Client, args: RestoreArgs) -> anyhow::Resul
     if file_path(args.file.as_deref()).is_none() && std::io::stdin().is_terminal() {
         bail!("refusing to read an archive from a terminal: name a file or redirect");
     }
-    let first = v1::VolumeRestoreChunk {
+    let first = wire::VolumeRestoreChunk {
         name: args.name.clone(),
         ..Default::default()
     };
     let input = Input::open(args.file.as_deref()).await?;
     let rest = input
         .chunks()
-        .map(|(bytes, failure)| v1::VolumeRestoreChunk {
+        .map(|(bytes, failure)| wire::VolumeRestoreChunk {
             name: String::new(),
             bytes: bytes.into(),
             failure,

@@ -4,10 +4,9 @@ use std::process::ExitCode;
 
 use serde::Serialize;
 use skep_client::{Code, RpcError, rpc};
-use skep_proto::message;
 use skep_proto::time::WallTime;
-use skep_proto::wire::v1;
-use skep_proto::wire::v2::{self, CopyStatus, VolumeLoss};
+use skep_proto::wire;
+use skep_proto::wire::{self, CopyStatus, VolumeLoss};
 
 use super::args::{RmArgs, UseArgs};
 use crate::args::objects::ListArgs;
@@ -34,7 +33,7 @@ struct CopyRow {
 }
 
 impl CopyRow {
-    fn of(copy: v2::VolumeCopy) -> Self {
+    fn of(copy: wire::VolumeCopy) -> Self {
         let status = copy
             .status()
             .as_str_name()
@@ -72,16 +71,21 @@ const COLUMNS: &[Column<CopyRow>] = &[
 ];
 
 /// Lists copies without waiting for a leader.
-async fn list(client: &Client, name: &str, node: &str) -> Result<v2::ListCopiesResponse, RpcError> {
-    let message = message!(v2::ListCopiesRequest {
+async fn list(
+    client: &Client,
+    name: &str,
+    node: &str,
+) -> Result<wire::ListCopiesResponse, RpcError> {
+    let message = wire::ListCopiesRequest {
         name: name.to_owned(),
         node: node.to_owned(),
-    });
+        ..Default::default()
+    };
     client.api().once().call(rpc::LIST_COPIES, &message).await
 }
 
 /// Lists copies for a notice. A cluster that records none, a worker and a token without that right give none.
-async fn known(client: &Client, name: &str, node: &str) -> v2::ListCopiesResponse {
+async fn known(client: &Client, name: &str, node: &str) -> wire::ListCopiesResponse {
     list(client, name, node).await.unwrap_or_default()
 }
 
@@ -97,12 +101,13 @@ pub(super) async fn use_copy(client: &Client, args: UseArgs) -> anyhow::Result<E
         Some(node) => node_lookup::reference(client, node).await?,
         None => String::new(),
     };
-    let message = message!(v2::UseCopyRequest {
+    let message = wire::UseCopyRequest {
         name: args.name.clone(),
         node,
         service: args.service.unwrap_or_default(),
         empty: args.empty,
-    });
+        ..Default::default()
+    };
     let response = client.api().call(rpc::USE_COPY, &message).await?;
     let users = match response.users.as_slice() {
         [] => "the next service that mounts it".to_owned(),
@@ -131,10 +136,11 @@ pub(super) async fn rm(client: &Client, args: RmArgs, node: &str) -> anyhow::Res
     let node = &node_lookup::reference(client, node).await?;
     node_lookup::get(client, node).await?;
     for_each(&args.volumes, |name| async move {
-        let message = message!(v2::RemoveCopyRequest {
+        let message = wire::RemoveCopyRequest {
             name: name.clone(),
             node: node.clone(),
-        });
+            ..Default::default()
+        };
         let removed = client.api().call(rpc::REMOVE_COPY, &message);
         match removed.await {
             Err(error) if args.force && error.code == Code::NotFound => Ok(()),
@@ -214,11 +220,11 @@ pub(super) async fn advise_after_restore(client: &Client, name: &str) {
     let role = status.role();
     let host = &status.hostname;
     let advice = format!("to use this one: skep volume use {name} --node {host}");
-    if role == v1::Role::Worker {
+    if role == wire::Role::Worker {
         output::notice(&format!(
             "A service that has used another copy of this volume keeps that one; on a manager, {advice}"
         ));
-    } else if role == v1::Role::Manager {
+    } else if role == wire::Role::Manager {
         let copies = known(client, name, "").await.copies;
         if let Some(copy) = copies
             .iter()

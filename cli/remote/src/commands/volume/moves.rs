@@ -9,7 +9,7 @@ use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_client::rpc;
 use skep_proto::level::Feature;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
-use skep_proto::wire::{self, v1};
+use skep_proto::wire;
 
 use super::args::MoveArgs;
 use crate::commands::client::{Client, require_cluster_feature};
@@ -39,7 +39,7 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
         None => {
             let cancelled = client.api().call(
                 rpc::CANCEL_VOLUME_MOVE,
-                &v1::CancelVolumeMoveRequest {
+                &wire::CancelVolumeMoveRequest {
                     name: args.name.clone(),
                 },
             );
@@ -73,7 +73,7 @@ async fn start(
     from: String,
     to: String,
 ) -> anyhow::Result<Option<u64>> {
-    let message = v1::MoveVolumeRequest {
+    let message = wire::MoveVolumeRequest {
         id: rand::random(),
         name: name.to_owned(),
         from,
@@ -102,7 +102,7 @@ async fn finish(client: &Client, id: u64) -> anyhow::Result<()> {
 }
 
 /// Shows the progress of a move until its outcome is known.
-async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::VolumeMoveStatus)> {
+async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, wire::VolumeMoveStatus)> {
     let terminal = std::io::stderr().is_terminal();
     let style = ProgressStyle::with_template("{wide_msg}")?;
     let target = if terminal {
@@ -115,7 +115,7 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::Volu
     loop {
         let status = client
             .api()
-            .call(rpc::GET_VOLUME_MOVE, &v1::GetVolumeMoveRequest { id })
+            .call(rpc::GET_VOLUME_MOVE, &wire::GetVolumeMoveRequest { id })
             .await?;
         let record: VolumeMove = wire::message(status.record.clone(), "record")?;
         let (names, from, to) = (record.volumes.join(", "), &status.from, &status.to);
@@ -146,7 +146,7 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, v1::Volu
 }
 
 /// Returns the activity, with a bar while a volume of known size is being read.
-fn progress_line(activity: &str, progress: Option<&v1::VolumeProgress>) -> String {
+fn progress_line(activity: &str, progress: Option<&wire::VolumeProgress>) -> String {
     let Some(progress) = progress.filter(|it| it.total > 0) else {
         return activity.to_owned();
     };
@@ -182,7 +182,7 @@ mod tests {
                 "[==============================] 120 B/120 B Copying",
             ),
         ] {
-            let progress = v1::VolumeProgress {
+            let progress = wire::VolumeProgress {
                 done,
                 total,
                 ..v1::VolumeProgress::default()

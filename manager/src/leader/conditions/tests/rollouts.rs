@@ -59,11 +59,12 @@ fn report_ports(world: &mut World, task: &Task, has_closed_ports: bool) {
     report(
         world,
         task,
-        skep_proto::message!(TaskCondition {
+        TaskCondition {
             has_closed_ports,
             has_listened: !has_closed_ports,
-            has_listened_soon: !has_closed_ports
-        }),
+            has_listened_soon: !has_closed_ports,
+            ..Default::default()
+        },
     );
 }
 
@@ -190,10 +191,11 @@ fn a_service_that_stops_accepting_is_down_only_with_closed_ports() {
     for (has_closed_ports, expected) in [(true, "service-down"), (false, "service-impaired")] {
         let mut world = with_web(|_| {});
         let task = new_task(&world).unwrap();
-        let condition = skep_proto::message!(TaskCondition {
+        let condition = TaskCondition {
             has_closed_ports,
-            has_stopped_accepting: true
-        });
+            has_stopped_accepting: true,
+            ..Default::default()
+        };
         report(&mut world, &task, condition);
         world.run(2);
         assert_eq!(world.names(), [expected]);
@@ -309,10 +311,11 @@ fn a_version_that_listens_and_hangs_fails_its_update() {
     let (mut world, old) = with_listener(starts_first);
     world.set_image("web", "works-too");
     let new = await_new_task(&mut world);
-    let condition = skep_proto::message!(TaskCondition {
+    let condition = TaskCondition {
         has_listened: true,
-        is_stuck: true
-    });
+        is_stuck: true,
+        ..Default::default()
+    };
     report(&mut world, &new, condition);
     run_heard(&mut world, 70);
     assert_eq!(verdict(&world), OutcomeState::Paused);
@@ -339,7 +342,10 @@ fn a_program_that_has_started_slowly_gets_more_time() {
     report(
         &mut world,
         &old,
-        skep_proto::message!(TaskCondition { has_listened: true }),
+        TaskCondition {
+            has_listened: true,
+            ..Default::default()
+        },
     );
     world.set_image("web", "works-too");
     let new = await_new_task(&mut world);
@@ -522,10 +528,11 @@ fn a_replica_that_hangs_is_listed_and_loses_its_traffic_unless_all_do() {
     for (hung, live) in [(0, 2), (1, 1), (2, 2), (0, 2)] {
         for (index, task) in tasks.iter().enumerate() {
             let has_stopped_accepting = index < hung;
-            let condition = skep_proto::message!(TaskCondition {
+            let condition = TaskCondition {
                 has_listened: true,
-                has_stopped_accepting
-            });
+                has_stopped_accepting,
+                ..Default::default()
+            };
             report(&mut world, task, condition);
         }
         run_heard(&mut world, 70);
@@ -539,10 +546,11 @@ fn a_stuck_task_is_listed_and_is_monitored_again_when_it_catches_up() {
     let (mut world, _) = with_listener(publish);
     world.set_image("web", "works-too");
     let new = await_new_task(&mut world);
-    let condition = skep_proto::message!(TaskCondition {
+    let condition = TaskCondition {
         has_listened: true,
-        is_stuck: true
-    });
+        is_stuck: true,
+        ..Default::default()
+    };
     report(&mut world, &new, condition);
     run_heard(&mut world, 12);
     assert!(world.names().contains(&"service-impaired"));

@@ -34,15 +34,15 @@ fn canary_from(from: u64) -> State {
 
 #[test]
 fn a_token_may_promote_or_abort_a_canary_only_within_its_scope() {
-    use v1::RolloutAction::{Abort, Pause, Promote, Resume};
-    let decide = |from, reference: &str, action: v1::RolloutAction| {
+    use wire::RolloutAction::{Abort, Pause, Promote, Resume};
+    let decide = |from, reference: &str, action: wire::RolloutAction| {
         let (state, bounds) = (canary_from(from), bounds());
         let bearer = Bearer {
             name: "ci",
             bounds: &bounds,
             state: &state,
         };
-        let response = bearer.change_rollout(v1::ChangeRolloutRequest {
+        let response = bearer.change_rollout(wire::ChangeRolloutRequest {
             request: RequestId::new(5).to_bytes(),
             reference: reference.into(),
             action: action.into(),

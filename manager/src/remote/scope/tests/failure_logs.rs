@@ -48,15 +48,15 @@ fn with_token(has_right: bool) -> State {
     state.reloaded()
 }
 
-fn logs(state: &State, reference: &str) -> Result<v1::LogsRequest, Status> {
+fn logs(state: &State, reference: &str) -> Result<wire::LogsRequest, Status> {
     let bearer = Bearer {
         name: "ci",
         bounds: &bounds(),
         state,
     };
-    bearer.logs(v1::LogsRequest {
+    bearer.logs(wire::LogsRequest {
         references: vec![reference.to_owned()],
-        range: Some(v1::LogRange {
+        range: Some(wire::LogRange {
             follow: true,
             until_ns: Some(1),
             ..Default::default()

@@ -81,7 +81,7 @@ fn a_token_sees_only_the_networks_of_its_services() {
         state: &state,
     };
     let asked = |reference: &str| {
-        bearer.get_network(v1::GetNetworkRequest {
+        bearer.get_network(wire::GetNetworkRequest {
             reference: reference.into(),
             ..Default::default()
         })

@@ -25,11 +25,12 @@ struct Node {
 
 fn policy(stage: EncryptionStage) -> EncryptionPolicy {
     let changing = Some(NETWORK).filter(|_| stage.accepts_both());
-    message!(EncryptionPolicy {
+    EncryptionPolicy {
         version: 7,
         stage,
-        changing: changing.into_iter().collect()
-    })
+        changing: changing.into_iter().collect(),
+        ..Default::default()
+    }
 }
 
 fn view_in(stage: EncryptionStage) -> View {

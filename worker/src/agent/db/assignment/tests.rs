@@ -95,7 +95,7 @@ async fn a_write_whose_caller_has_gone_is_no_base_for_the_next() {
 
 #[tokio::test]
 async fn an_older_release_finds_the_last_assignment_or_none() {
-    let record = |count| encode(&v1::Assignment::from(&with_tasks(count)));
+    let record = |count| encode(&wire::Assignment::from(&with_tasks(count)));
     let (_directory, db) = open(6, 20).await;
     for (level, count) in [(6, 21), (7, 22), (7, 23), (6, 24), (7, 25)] {
         db.set_level(level);

@@ -9,12 +9,12 @@ async fn a_silent_session_moves_to_a_manager_that_reaches_the_leader() {
     let managers = [one.address, two.address];
     let _stop = start(&node, &managers[..1]);
     let (silent, _) = one.greet(&managers[..1]).await;
-    let joined = v1::Managers {
+    let joined = wire::Managers {
         addresses: managers.map(Into::into).to_vec(),
         ..Default::default()
     };
     silent.send(ToWorker::Managers(joined)).await;
-    silent.send(ToWorker::BeatAck(v1::BeatAck {})).await;
+    silent.send(ToWorker::BeatAck(wire::BeatAck {})).await;
     // The session stays open, but the manager takes no other.
     one.sessions.close();
     two.greet(&managers).await;
@@ -26,7 +26,7 @@ async fn a_silent_session_is_reopened_if_its_manager_responds_on_a_new_connectio
     let managers = [manager.address];
     let _stop = start(&node, &managers);
     let (silent, _) = manager.greet(&managers).await;
-    silent.send(ToWorker::BeatAck(v1::BeatAck {})).await;
+    silent.send(ToWorker::BeatAck(wire::BeatAck {})).await;
     let (_session, hello) = manager.greet(&managers).await;
     assert_eq!(hello.version, VERSION);
 }

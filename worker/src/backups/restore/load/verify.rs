@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::{LOADED, Restore, SAVED, exists, interrupted, servers, sync};
 use crate::backups::{BackupError, blocking, dump};
@@ -72,7 +72,7 @@ impl Restore {
         self.mark(LOADED)
     }
 
-    pub(super) async fn verify(&self, request: v2::LoadDumpRequest) -> Result<u64, BackupError> {
+    pub(super) async fn verify(&self, request: wire::LoadDumpRequest) -> Result<u64, BackupError> {
         let (mut sizes, is_verified) = self.step(Self::read_sizes).await?;
         if is_verified {
             return Ok(sizes.missing);

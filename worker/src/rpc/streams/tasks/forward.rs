@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use nix::sched::{CloneFlags, setns};
-use skep_proto::wire::v2::ForwardChunk;
+use skep_proto::wire::ForwardChunk;
 use skep_runtime::runtime::Container;
 use tokio::net::TcpStream;
 use tokio::sync::{Semaphore, mpsc, oneshot};

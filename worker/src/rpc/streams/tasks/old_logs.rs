@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
 
-use skep_proto::wire::{v1, v2};
+use skep_proto::wire;
 use skep_runtime::logs::{Next, Range, Reader};
 use tonic::Status;
 
@@ -16,8 +16,8 @@ use crate::rpc::streams::{StreamServer, logs};
 /// Returns each log with its path, by task. Blocks.
 fn ended(
     table: &Containers,
-    is_wanted: &dyn Fn(&v2::TaskLog) -> bool,
-) -> BTreeMap<String, (v2::TaskLog, PathBuf)> {
+    is_wanted: &dyn Fn(&wire::TaskLog) -> bool,
+) -> BTreeMap<String, (wire::TaskLog, PathBuf)> {
     // In this order, because a log enters the archive before its container goes.
     let containers = table
         .all()
@@ -38,13 +38,13 @@ fn ended(
 }
 
 /// Blocks.
-pub(super) fn list(table: &Containers, references: &[String]) -> v2::ListLogsResponse {
-    let is_wanted = |log: &v2::TaskLog| {
+pub(super) fn list(table: &Containers, references: &[String]) -> wire::ListLogsResponse {
+    let is_wanted = |log: &wire::TaskLog| {
         references
             .iter()
             .any(|reference| log.is_named_by(reference))
     };
-    let mut response = v2::ListLogsResponse::default();
+    let mut response = wire::ListLogsResponse::default();
     response.gaps.extend(
         table
             .archive()
@@ -70,8 +70,8 @@ pub(super) fn list(table: &Containers, references: &[String]) -> v2::ListLogsRes
 
 pub(super) fn send(
     server: &StreamServer,
-    request: v2::ReadLogsRequest,
-) -> Result<ResponseStream<v1::LogRecords>, Status> {
+    request: wire::ReadLogsRequest,
+) -> Result<ResponseStream<wire::LogRecords>, Status> {
     let table = server.containers().clone();
     server.readers.spawn(move |sender| {
         let range = logs::range(&request.range.unwrap_or_default());
@@ -95,7 +95,7 @@ pub(super) fn send(
                 .map_err(|error| Status::internal(format!("cannot read an old log: {error}")))?;
             if records.is_empty()
                 || sender
-                    .blocking_send(Ok(v1::LogRecords { records }))
+                    .blocking_send(Ok(wire::LogRecords { records }))
                     .is_err()
             {
                 return Ok(());
@@ -113,7 +113,7 @@ struct Source {
     /// Where the log is if its container is removed before its turn.
     archived: Option<PathBuf>,
     reader: Option<Box<Reader>>,
-    records: VecDeque<v1::LogRecord>,
+    records: VecDeque<wire::LogRecord>,
 }
 
 impl Merge {
@@ -128,13 +128,13 @@ impl Merge {
     }
 
     /// Returns the records of one message, and none at the end.
-    fn take(&mut self, range: Range) -> io::Result<Vec<v1::LogRecord>> {
+    fn take(&mut self, range: Range) -> io::Result<Vec<wire::LogRecord>> {
         let mut taken = Vec::new();
         while taken.len() < logs::RECORDS
             && let Some(((_, number), mut source)) = self.0.pop_first()
         {
             let next = source.records.pop_front();
-            taken.extend(next.map(|record| v1::LogRecord {
+            taken.extend(next.map(|record| wire::LogRecord {
                 source: number,
                 ..record
             }));

@@ -7,8 +7,8 @@ use futures_util::StreamExt;
 use skep_proto::error::with_causes;
 use skep_proto::image::Digest;
 use skep_proto::run::{CLIENT_TIMEOUT, HEARTBEAT, INPUT_WINDOW, RunClient};
-use skep_proto::wire::v1;
-use skep_proto::wire::v1::exec_output::What;
+use skep_proto::wire;
+use skep_proto::wire::exec_output::What;
 use skep_runtime::runtime::{Container, RuntimeError, State, TerminalSize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -40,7 +40,7 @@ fn watch_client(mut input: Inputs, sender: &Sender) -> (Inputs, impl Future<Outp
     let acknowledged = ReceiverStream::new(queued).then(move |message| {
         let sender = sender.clone();
         async move {
-            drop(sender.send(Ok(v1::ExecOutput::default())).await);
+            drop(sender.send(Ok(wire::ExecOutput::default())).await);
             Ok(message)
         }
     });
@@ -63,7 +63,7 @@ pub(super) async fn run(
     size: Option<TerminalSize>,
     is_fenced: bool,
     input: Inputs,
-) -> Result<ResponseStream<v1::ExecOutput>, Status> {
+) -> Result<ResponseStream<wire::ExecOutput>, Status> {
     let failed = |error: RuntimeError| Status::failed_precondition(with_causes(&error));
     let is_created = matches!(run.state().await.map_err(failed)?, State::Created);
     if RunClient::of(run.labels()).is_none() || !is_created {
@@ -108,7 +108,7 @@ pub(super) fn debug(
     image: Digest,
     size: Option<TerminalSize>,
     input: Inputs,
-) -> ResponseStream<v1::ExecOutput> {
+) -> ResponseStream<wire::ExecOutput> {
     let (sender, receiver) = mpsc::channel(QUEUE_LEN);
     tokio::spawn(async move {
         let result = async {
@@ -163,12 +163,12 @@ mod tests {
         let (_unread, gone) = watch_client(ReceiverStream::new(input).boxed(), &sender);
         let gone = tokio::spawn(gone);
         for _ in 0..INPUT_WINDOW {
-            let what = Some(v1::exec_input::What::Bytes(vec![0]));
-            client.send(Ok(v1::ExecInput { what })).await.unwrap();
+            let what = Some(wire::exec_input::What::Bytes(vec![0]));
+            client.send(Ok(wire::ExecInput { what })).await.unwrap();
         }
 
         for _ in 0..20 {
-            client.send(Ok(v1::ExecInput::default())).await.unwrap();
+            client.send(Ok(wire::ExecInput::default())).await.unwrap();
             tokio::time::sleep(HEARTBEAT).await;
         }
         assert!(!gone.is_finished());

@@ -2,8 +2,7 @@
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use skep_proto::message;
-use skep_proto::wire::v2;
+use skep_proto::wire;
 
 use super::*;
 
@@ -21,7 +20,7 @@ impl Rig {
     }
 
     /// Finishes the move, and turns the rig around for the next. Returns the request that frees the old copy's name.
-    fn turn_around(&mut self) -> v2::ReuseCopyRequest {
+    fn turn_around(&mut self) -> wire::ReuseCopyRequest {
         self.source.seal("rows", &self.party).unwrap();
         if self.target.expect("rows", &self.party).unwrap() {
             assert!(self.pass(true).0);
@@ -32,15 +31,16 @@ impl Rig {
         let left_by = self.party.id;
         self.party.id -= 1;
         self.sent = Sent::default();
-        message!(v2::ReuseCopyRequest {
+        wire::ReuseCopyRequest {
             name: "rows".to_owned(),
             left_by,
             same_volume: self.source.copy_details("rows").unwrap().last_move == Some(left_by),
             new_name: "rows.outdated-7".to_owned(),
-        })
+            ..Default::default()
+        }
     }
 
-    fn reuse(&self, request: &v2::ReuseCopyRequest) {
+    fn reuse(&self, request: &wire::ReuseCopyRequest) {
         for _ in 0..2 {
             let cancelled = CancellationToken::new();
             self.target.reuse_copy(request, &cancelled).unwrap();
@@ -50,12 +50,13 @@ impl Rig {
     /// Starts a transfer as a source does that remembers nothing.
     fn resume(&mut self) {
         assert!(self.target.expect("rows", &self.party).unwrap());
-        let request = message!(v2::ListBlocksRequest {
+        let request = wire::ListBlocksRequest {
             id: self.party.id,
             name: "rows".to_owned(),
-        });
+            ..Default::default()
+        };
         self.sent = Sent::default();
-        let mut emit = |response: v2::ListBlocksResponse| {
+        let mut emit = |response: wire::ListBlocksResponse| {
             response.blocks.iter().for_each(|it| self.sent.add(it));
             Ok(())
         };
@@ -247,7 +248,7 @@ fn an_interrupted_transfer_sends_only_the_rest() {
         rig.resume();
         let (header, entries, _) = rig.read(false);
         assert!(rig.write(header, &entries[..cut]).is_err());
-        let is_block = |it: &&v1::VolumeEntry| matches!(it.entry, Some(Entry::Block(_)));
+        let is_block = |it: &&wire::VolumeEntry| matches!(it.entry, Some(Entry::Block(_)));
         let arrived = entries[..cut].iter().filter(is_block).count() as u64;
         rig.restart_target();
         if cut % 2 == 1 {
