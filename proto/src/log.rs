@@ -140,32 +140,7 @@ impl LogConfig {
     }
 }
 
-impl LogDriver {
-    /// Whether it asks for several files of unlimited size.
-    fn never_rotates_files(&self) -> bool {
-        let option = |name: &str| self.options.get(name).map(String::as_str);
-        let is_unlimited = option("max-size").map_or(self.name != "local", |it| it == "-1");
-        is_unlimited && option("max-file").is_some_and(|it| it.parse() != Ok(1))
-    }
-
-    /// Whether it needs [`crate::level::ClusterFeature::Days`].
-    pub fn has_days(&self) -> bool {
-        let wait = self.options.get("fluentd-retry-wait");
-        self.name == "fluentd" && wait.is_some_and(|text| text.contains('d'))
-    }
-
-    /// Whether it needs [`crate::level::Feature::LogDrivers`].
-    pub fn is_extended(&self) -> bool {
-        let basic = |option: &String| matches!(option.as_str(), "max-size" | "max-file");
-        match self.name.as_str() {
-            "" | "json-file" | "local" => {
-                !self.options.keys().all(basic) || self.never_rotates_files()
-            }
-            "none" => !self.options.is_empty(),
-            _ => true,
-        }
-    }
-}
+impl LogDriver {}
 
 /// The options of a driver. Those that no parser asks for are unknown.
 struct Options<'a> {

@@ -5,7 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use crate::ids::{NodeId, RaftId};
-use crate::level::{self, Feature};
+use crate::level;
 use crate::network::NetworkHealth;
 use crate::resources::Resources;
 use crate::time::{ClusterTime, WallTime};
@@ -190,13 +190,13 @@ impl NodeDescription {
         self.resources.memory.min(limit.unwrap_or(u64::MAX))
     }
 
-    /// Returns whether its release supports a feature. A release that reports no level supports the first.
-    pub fn knows(&self, feature: Feature) -> bool {
-        self.level.max(level::FIRST) >= feature.level()
+    /// Returns whether its release may run in a cluster with this one. False until it has reported its level.
+    pub fn is_supported(&self) -> bool {
+        self.level >= level::MINIMUM
     }
 }
 
-/// The stored form of [`NodeStatus::paced`] below [`Feature::PacedNodes`]: the end of the message. It must not change.
+/// The stored form of [`NodeStatus::paced`] below feature level 6: the end of the message. It must not change.
 pub const PACED_SUFFIX: &str = concat!(
     "more than half of the workers fell silent at once: ",
     "their tasks are replaced one node at a time, as it is more likely the managers' network",

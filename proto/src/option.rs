@@ -1,6 +1,6 @@
 //! Service options that are stored as `skep.*` labels, so that Docker's clients can set them too.
 //!
-//! [`ALL`] gives each its flag, its stack file key, its feature level and its help.
+//! [`ALL`] gives each its flag, its stack file key and its help.
 
 mod backup;
 mod job;
@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::level::ClusterFeature;
 use crate::spec::ServiceSpec;
 pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, STACK_OPTIONS};
 pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
@@ -46,10 +45,23 @@ pub struct ServiceOption {
     pub is_list: bool,
     /// The flag's heading in the help.
     pub heading: &'static str,
-    /// What the cluster must support.
-    pub feature: ClusterFeature,
+    /// The services on which it has an effect.
+    group: Group,
     /// The help text of the flag.
     pub help: &'static str,
+}
+
+/// Options that apply to the same services.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Group {
+    /// Any service.
+    General,
+    /// A service with data to back up.
+    Backup,
+    /// A job with a schedule.
+    Schedule,
+    /// A service with a route.
+    Routing,
 }
 
 /// The option whose value is a [`VolumeLoss`].
@@ -62,7 +74,7 @@ pub const ON_VOLUME_LOSS: ServiceOption = ServiceOption {
     validate: |_| Ok(()),
     is_list: false,
     heading: "Placement",
-    feature: ClusterFeature::VolumeOwnership,
+    group: Group::General,
     help: "When the node with a task's local volume is lost or drained, wait for it or start elsewhere with an empty \
            volume",
 };
@@ -111,31 +123,6 @@ pub fn changed<'a>(
     })
 }
 
-/// Returns a feature that the options of `spec` need and those of `old` do not.
-pub fn required_feature(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option<ClusterFeature> {
-    let has_variables =
-        |it: &ServiceSpec| secret_env::declared(&it.task.container).next().is_some();
-    let variables = has_variables(spec) && !old.is_some_and(has_variables);
-    let has_profile = |it: &ServiceSpec| crate::spec::profiles::has_custom(&it.task.container);
-    let profile = has_profile(spec) && !old.is_some_and(has_profile);
-    let has_days = |spec: &ServiceSpec| spec.task.log.as_ref().is_some_and(|log| log.has_days());
-    let days = has_days(spec) && !old.is_some_and(has_days);
-    changed(&spec.labels, old.map(|it| &it.labels))
-        .map(|(option, value)| {
-            if option.has_days(value) {
-                ClusterFeature::Days
-            } else if option.label == ROUTE.label {
-                routing::feature_of(value)
-            } else {
-                option.feature
-            }
-        })
-        .chain(variables.then_some(ClusterFeature::SecretVariables))
-        .chain(days.then_some(ClusterFeature::Days))
-        .chain(profile.then_some(ClusterFeature::SecurityProfiles))
-        .max()
-}
-
 impl ServiceOption {
     /// Checks a value.
     ///
@@ -160,7 +147,7 @@ impl ServiceOption {
             return Ok(());
         };
         self.check(value)?;
-        if [BACKUP.feature, backup::DUMP.feature].contains(&self.feature) {
+        if self.group == Group::Backup {
             return BackupOptions::of(spec).check(self);
         }
 
@@ -170,11 +157,11 @@ impl ServiceOption {
         let writes_path = spec.task.container.written_paths().next().is_some();
         let reason = if is(SCHEDULE) && !spec.mode.is_job() {
             "only a job can have a schedule; set the mode replicated-job or global-job"
-        } else if self.feature == SCHEDULE.feature && !is_scheduled(spec) {
+        } else if self.group == Group::Schedule && !is_scheduled(spec) {
             "it applies only to a job with a schedule"
         } else if is(ROUTE) && !spec.can_have_routes() {
             "a job, or a service on the network host or none, cannot have routes"
-        } else if self.feature == ROUTE.feature
+        } else if self.group == Group::Routing
             && !has(ROUTE.label)
             && !spec
                 .labels
@@ -196,17 +183,6 @@ impl ServiceOption {
             return Ok(());
         };
         Err(reason.to_owned())
-    }
-
-    /// Whether a value has a duration in days, for which an older manager would ignore the whole option.
-    fn has_days(&self, value: &str) -> bool {
-        if self.label != ROUTE.label {
-            return self.value_name == "DURATION" && value.contains('d');
-        }
-
-        let fields = value.split(|c: char| c.is_whitespace() || ",;".contains(c));
-        let mut pairs = fields.filter_map(|field| field.trim_start_matches('"').split_once('='));
-        pairs.any(|(key, value)| matches!(key, "wait" | "rate-limit") && value.contains('d'))
     }
 
     fn value<'a>(&self, labels: &'a BTreeMap<String, String>) -> Option<&'a str> {
@@ -255,24 +231,6 @@ impl fmt::Display for VolumeLoss {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn days_need_managers_that_read_them() {
-        for (option, value, has_days) in [
-            (job::MAX_RUN_TIME, "1d", true),
-            (job::MAX_RUN_TIME, "24h", false),
-            (SCHEDULE, "@daily", false),
-            (ROUTE, "http://a.test,port=80,rate-limit=5/1d", true),
-            (
-                ROUTE,
-                "https://d.test/1d,port=80,tls=internal,rate-limit=5/1h,hsts=180d",
-                false,
-            ),
-        ] {
-            assert_eq!(option.check(value), Ok(()), "{value}");
-            assert_eq!(option.has_days(value), has_days, "{value}");
-        }
-    }
 
     #[test]
     fn only_new_values_are_checked() {

@@ -136,11 +136,6 @@ impl Route {
         rest.is_some_and(|it| it.is_empty() || it.starts_with('/') || self.path.ends_with('*'))
     }
 
-    /// Whether it needs [`crate::level::ClusterFeature::RouteOptions`].
-    pub fn is_extended(&self) -> bool {
-        self.exact || self.options != RouteOptions::default()
-    }
-
     /// Whether it refuses some clients.
     pub fn is_restricted(&self) -> bool {
         self.has_users() || !self.allow.is_empty() || self.options.forward_auth.is_some()

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use crate::constraint::{Constraint, Key};
 use crate::ids::NetworkId;
-use crate::level::Feature;
 use crate::resources::{Limits, Resources};
 
 pub use autoscale::Autoscale;
@@ -89,20 +88,6 @@ impl ServiceSpec {
             lost_after: None,
             echoes: BTreeMap::new(),
         }
-    }
-
-    /// Returns the features whose settings an older manager would drop without notice.
-    pub fn required_features(&self) -> impl Iterator<Item = Feature> {
-        let autoscaling = self.autoscale.map(|_| Feature::Autoscaling);
-        autoscaling
-            .into_iter()
-            .chain(self.task.fenced.then_some(Feature::Fencing))
-            .chain(
-                self.task
-                    .container
-                    .uses_isolation()
-                    .then_some(Feature::Isolation),
-            )
     }
 
     /// Whether going from this spec to `other` replaces no task.

@@ -13,7 +13,7 @@ pub fn similar_names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> 
     }
     let max = (letters / 3).max(2);
     let mut found: Vec<(usize, &str)> = names
-        .map(|name| (distance(wanted, name), name))
+        .map(|name| (strsim::levenshtein(wanted, name), name))
         .filter(|(far, _)| *far <= max)
         .collect();
     found.sort_unstable();
@@ -22,23 +22,6 @@ pub fn similar_names<'a>(wanted: &str, names: impl Iterator<Item = &'a str>) -> 
         .take(MAX_SUGGESTIONS)
         .map(|(_, name)| name)
         .collect()
-}
-
-/// Computes the Levenshtein distance, row by row.
-fn distance(one: &str, other: &str) -> usize {
-    let mut row: Vec<usize> = (0..=other.chars().count()).collect();
-    for (line, letter) in one.chars().enumerate() {
-        let mut left = line + 1;
-        let mut next = vec![left];
-        for (there, over) in other.chars().zip(row.windows(2)) {
-            let &[corner, above] = over else { continue };
-            let changed = corner + usize::from(there != letter);
-            left = changed.min(above + 1).min(left + 1);
-            next.push(left);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -53,7 +36,5 @@ mod tests {
             ["db-password", "db_password2", "db-passwd"]
         );
         assert!(similar_names("key", names.into_iter()).is_empty());
-        assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(distance("", "ab"), 2);
     }
 }

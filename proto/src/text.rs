@@ -8,22 +8,8 @@ pub fn decode(bytes: &[u8]) -> Option<String> {
 
 /// Like [`decode`], but replaces what is invalid by U+FFFD. Also returns whether all was valid.
 pub fn decode_lossy(bytes: &[u8]) -> (String, bool) {
-    let (rest, unit): (_, fn([u8; 2]) -> u16) = match bytes {
-        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
-        _ => {
-            let text = String::from_utf8_lossy(bytes);
-            return (without_bom(&text).to_owned(), str::from_utf8(bytes).is_ok());
-        }
-    };
-    let (units, odd) = rest.as_chunks::<2>();
-    let mut is_exact = odd.is_empty();
-    let chars = char::decode_utf16(units.iter().copied().map(unit));
-    let text = chars
-        .inspect(|it| is_exact &= it.is_ok())
-        .map(|it| it.unwrap_or(char::REPLACEMENT_CHARACTER))
-        .collect();
-    (text, is_exact)
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    (text.into_owned(), !has_errors)
 }
 
 /// Drops a leading byte-order mark.

@@ -1,4 +1,4 @@
-//! The schema keeps everything that the releases have, and gates every new field that managers store.
+//! The schema keeps everything that the last release has, and gates every new field that managers store.
 
 #![expect(
     clippy::unwrap_used,
@@ -9,14 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use protox::prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use skep_proto::level::{KNOWN, MINIMUM};
 
-/// The schema and the feature level of each release.
-const RELEASES: [(&str, u32); 4] = [
-    ("../tests/fixtures/08d0bc4/schema", 5),
-    ("../tests/fixtures/8efa3663/schema", 6),
-    ("../tests/fixtures/f2da1717/schema", 7),
-    ("../tests/fixtures/d12057bd/schema", 8),
-];
+/// The schema of the last release.
+const RELEASED: &str = "../tests/fixtures/00bbb07a/schema";
 /// Everything in the Raft log, in snapshots and in backups is inside one of these messages.
 const STORED: [&str; 7] = [
     "skep.v1.Record",
@@ -27,10 +23,8 @@ const STORED: [&str; 7] = [
     "skep.consensus.MetaBytes",
     "skep.consensus.TipBytes",
 ];
-/// Values of a stored enum that only requests have. The domain type that is stored has no variant for them.
-const ONLY_IN_REQUESTS: [&str; 2] = ["skep.v1.DRILL_KIND_PAUSE", "skep.v1.DRILL_KIND_REBOOT"];
-/// Is followed by `Feature::NAME` or `ClusterFeature::NAME`.
-const GATE: &str = "Gate: ";
+/// Is followed by the feature level from which a field is written.
+const GATE: &str = "Gate: level ";
 
 fn here(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -127,11 +121,10 @@ fn new_stored(old: &DescriptorPool, new: &DescriptorPool) -> BTreeMap<String, (S
     found
 }
 
-/// The new stored fields of the schema in `directory` whose comment names no feature newer than the release.
-fn ungated(directory: &Path, (released, level): (&str, u32)) -> Vec<String> {
+/// The new stored fields of the schema in `directory` whose comment does not name the level of this release.
+fn ungated(directory: &Path) -> Vec<String> {
     let new = compile(directory);
-    let mut found = new_stored(&compile(&here(released)), &new);
-    found.retain(|name, _| !ONLY_IN_REQUESTS.contains(&name.as_str()));
+    let mut found = new_stored(&compile(&here(RELEASED)), &new);
     found.retain(|_, (file, path)| {
         let file = new.get_file_by_name(file).unwrap();
         let source = file
@@ -140,54 +133,34 @@ fn ungated(directory: &Path, (released, level): (&str, u32)) -> Vec<String> {
             .as_ref()
             .unwrap();
         let location = source.location.iter().find(|it| it.path == *path).unwrap();
-        let gate = location.leading_comments().split_once(GATE);
-        let variant = gate.and_then(|(_, rest)| rest.split_once("Feature::"));
-        let feature =
-            variant.and_then(|(_, rest)| rest.split(|c: char| !c.is_alphanumeric()).next());
-        !feature.is_some_and(|name| is_new_feature(name, level))
+        !location
+            .leading_comments()
+            .contains(&format!("{GATE}{KNOWN}"))
     });
     found.into_keys().collect()
-}
-
-/// Whether `Feature::level` or `ClusterFeature::level` gives this feature a level above the release's.
-fn is_new_feature(name: &str, released_level: u32) -> bool {
-    let source = std::fs::read_to_string(here("src/level.rs")).unwrap();
-    let functions = source.split("fn level(self)").skip(1);
-    let bodies = functions.map(|rest| rest.split_once('}').unwrap().0);
-    let arms = bodies.flat_map(|body| body.split(','));
-    arms.filter_map(|arm| arm.split_once("=>"))
-        .any(|(features, level)| {
-            let mut features = features.split(|c: char| !c.is_alphanumeric());
-            features.any(|feature| feature == name)
-                && level.trim().parse::<u32>().unwrap() > released_level
-        })
 }
 
 #[test]
 fn every_released_field_and_rpc_still_exists() {
     let new = interface(&compile(&here("schema")));
-    for (released, _) in RELEASES {
-        let old = interface(&compile(&here(released)));
-        assert!(old.len() > 1000, "{}", old.len());
-        assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
-    }
+    let old = interface(&compile(&here(RELEASED)));
+    assert!(old.len() > 1000, "{}", old.len());
+    assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
-fn every_new_stored_field_names_its_feature() {
-    for release in RELEASES {
-        assert_eq!(
-            ungated(&here("schema"), release),
-            [""; 0],
-            "older managers drop these silently: write them only at a new feature level, and put // {GATE}ClusterFeature::NAME above each"
-        );
-    }
+fn every_new_stored_field_names_its_level() {
+    assert_eq!(
+        ungated(&here("schema")),
+        [""; 0],
+        "older managers drop these silently: write them only at the new feature level, and put // {GATE}{KNOWN} above each"
+    );
 }
 
-/// Copies the schema of a release, and adds fields to the messages with the given names.
-fn with_fields(released: &str, additions: &[(&str, &str)]) -> tempfile::TempDir {
+/// Copies the released schema, and adds fields to the messages with the given names.
+fn with_fields(additions: &[(&str, &str)]) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
-    for file in std::fs::read_dir(here(released)).unwrap() {
+    for file in std::fs::read_dir(here(RELEASED)).unwrap() {
         let file = file.unwrap();
         let mut text = std::fs::read_to_string(file.path()).unwrap();
         for (message, fields) in additions {
@@ -200,27 +173,22 @@ fn with_fields(released: &str, additions: &[(&str, &str)]) -> tempfile::TempDir 
 }
 
 #[test]
-fn a_stored_field_without_a_new_feature_is_found() {
-    let stored = "bool bare = 90;\n // Gate: Feature::Ranges\n bool old = 91;\n \
-                  // Gate: Feature::DrillKills\n bool gated = 92;\n \
-                  // Gate: ClusterFeature::Routes\n bool gated_later = 93;";
-    let additions = [("Meta", stored), ("Probed", "bool unstored = 90;")];
-    let schema = with_fields(RELEASES[0].0, &additions);
-    assert_eq!(
-        ungated(schema.path(), RELEASES[0]),
-        ["skep.v1.Meta.bare", "skep.v1.Meta.old"]
+fn a_stored_field_without_the_new_level_is_found() {
+    let stored = format!(
+        "bool bare = 90;\n // {GATE}{MINIMUM}\n bool old = 91;\n // {GATE}{KNOWN}\n bool gated = 92;"
     );
-}
-
-#[test]
-fn an_ungated_field_in_the_records_of_level_7_is_found() {
-    let fields = "bool bare = 90;\n // Gate: ClusterFeature::Routes\n bool old = 91;";
-    let schema = with_fields(RELEASES[2].0, &[("VolumeBinding", fields)]);
+    let schema = with_fields(&[
+        ("Meta", &stored),
+        ("VolumeBinding", &stored),
+        ("Probed", "bool unstored = 90;"),
+    ]);
     assert_eq!(
-        ungated(schema.path(), RELEASES[2]),
+        ungated(schema.path()),
         [
             "skep.store.VolumeBinding.bare",
-            "skep.store.VolumeBinding.old"
+            "skep.store.VolumeBinding.old",
+            "skep.v1.Meta.bare",
+            "skep.v1.Meta.old"
         ]
     );
 }

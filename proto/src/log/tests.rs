@@ -128,9 +128,4 @@ fn attributes_come_from_the_container() {
 #[test]
 fn a_number_of_files_without_a_size_is_a_warning() {
     assert!(config("json-file max-file=3").unwrap().warnings[0].contains("max-size"));
-    let driver = |name: &str| LogDriver {
-        name: name.into(),
-        options: [("max-file".into(), "3".into())].into(),
-    };
-    assert!(driver("json-file").is_extended() && !driver("local").is_extended());
 }

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::{SEPARATOR, Schedule, ServiceOption, schedule};
+use super::{Group, SEPARATOR, Schedule, ServiceOption, schedule};
 use crate::backup::{DEFAULT_KEEP, Retention};
-use crate::level::ClusterFeature;
 use crate::spec::{Mount, MountSource, ServiceSpec};
 use crate::unit;
 
@@ -17,7 +16,7 @@ pub const BACKUP: ServiceOption = ServiceOption {
     values: &[],
     validate: |text| Schedule::new(text, None).map(drop),
     is_list: false,
-    feature: ClusterFeature::Backups,
+    group: Group::Backup,
     heading: "Backups",
     help: "Back up its named volumes at these times, such as \"0 * * * *\" or @daily",
 };
@@ -71,7 +70,6 @@ pub(super) const DUMP: ServiceOption = ServiceOption {
     help: "Back up the output of this shell command in the task, such as pg_dump, instead of the files",
     value_name: "COMMAND",
     validate: check_command,
-    feature: ClusterFeature::ProvenBackups,
     ..BACKUP
 };
 
@@ -102,7 +100,6 @@ pub(super) const DRILL: ServiceOption = ServiceOption {
     flag: "backup-drill",
     key: "backup_drill",
     help: "Run a restore drill of the newest backup at these times",
-    feature: ClusterFeature::ProvenBackups,
     ..BACKUP
 };
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Schedule, ServiceOption, schedule};
-use crate::level::ClusterFeature;
+use super::{Group, Schedule, ServiceOption, schedule};
 use crate::spec::ServiceSpec;
 use crate::unit;
 
@@ -16,7 +15,7 @@ pub const SCHEDULE: ServiceOption = ServiceOption {
     values: &[],
     validate: |it| Schedule::new(it, None).map(drop),
     is_list: false,
-    feature: ClusterFeature::ScheduledJobs,
+    group: Group::Schedule,
     heading: "Scheduled jobs",
     help: "Run the job at these times, such as \"0 3 * * *\" or @hourly, and not when it is deployed",
 };

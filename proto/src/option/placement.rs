@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use super::{SEPARATOR, ServiceOption};
+use super::{Group, SEPARATOR, ServiceOption};
 use crate::constraint::Key;
-use crate::level::ClusterFeature;
 
 /// Rules of one service. Each is evaluated for each node.
 const MAX_RULES: usize = 16;
@@ -20,7 +19,7 @@ pub const AFFINITY: ServiceOption = ServiceOption {
     values: &[],
     validate: |it| AffinityRule::list(it).map(drop),
     is_list: true,
-    feature: ClusterFeature::PlacementOptions,
+    group: Group::General,
     heading: "Placement",
     help: "Run with or away from the tasks of a service: with=SERVICE or away=SERVICE, optionally followed by \
            ,by=node.labels.NAME and ,preferred. Repeat it for more rules; an update replaces all of them",
@@ -66,7 +65,6 @@ pub(super) const SPARE_IMAGE: ServiceOption = ServiceOption {
     flag: "spare-image",
     key: "spare_image",
     values: &["keep", "none"],
-    feature: ClusterFeature::SpareImages,
     help: "Whether a second node keeps an image from a registry, so that a failover needs no pull [default: keep]",
     ..PREEMPT
 };

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::ServiceOption;
-use crate::level::ClusterFeature;
+use super::{Group, ServiceOption};
 use crate::route::{self, Route};
 use crate::unit;
 
@@ -17,7 +16,7 @@ pub const ROUTE: ServiceOption = ServiceOption {
     values: &[],
     validate: check_routes,
     is_list: true,
-    feature: ClusterFeature::Routes,
+    group: Group::Routing,
     heading: "Networking",
     help: "Serve the service at a URL, such as https://shop.example.com,port=8000. Further options: strip, auth=SECRET, \
            allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION, compress, hsts, \
@@ -74,20 +73,6 @@ fn check_routes(text: &str) -> Result<(), String> {
             route.url()
         )),
         None => Ok(()),
-    }
-}
-
-/// The feature that a value of [`ROUTE`] needs.
-pub(super) fn feature_of(text: &str) -> ClusterFeature {
-    let routes = Route::list(text).unwrap_or_default();
-    // An older manager cannot read quotes either.
-    let is_extended = text.contains('"') || routes.iter().any(Route::is_extended);
-    if routes.iter().any(|route| route.options.need_site_options()) {
-        ClusterFeature::SiteOptions
-    } else if is_extended {
-        ClusterFeature::RouteOptions
-    } else {
-        ROUTE.feature
     }
 }
 

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::ServiceOption;
+use super::{Group, ServiceOption};
 use crate::assignment::AssignedTask;
-use crate::level::ClusterFeature;
 
 /// The option whose value is a [`VolumeWriters`].
 pub const VOLUME_WRITERS: ServiceOption = ServiceOption {
@@ -16,7 +15,7 @@ pub const VOLUME_WRITERS: ServiceOption = ServiceOption {
     validate: |_| Ok(()),
     is_list: false,
     heading: "Placement",
-    feature: ClusterFeature::VolumeWriters,
+    group: Group::General,
     help: "Let only one task or container write to each copy of its named volumes, or let an old and a new task write at once",
 };
 

@@ -168,20 +168,6 @@ impl RouteOptions {
             .collect())
     }
 
-    /// Whether they need [`crate::level::ClusterFeature::SiteOptions`].
-    pub fn need_site_options(&self) -> bool {
-        let patterns = self
-            .redirects
-            .iter()
-            .filter_map(|redirect| redirect.pattern.as_ref());
-        self.error_page != ErrorPage::default()
-            || self.cookies != Cookies::default()
-            || self.forward_auth.as_ref().is_some_and(|auth| auth.is_site)
-            || patterns
-                .chain(&self.cors_origin_patterns)
-                .any(Pattern::is_narrowed)
-    }
-
     pub(super) fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match self.set_known(key, value) {
             Ok(true) => Ok(()),

@@ -61,11 +61,6 @@ impl Pattern {
     pub fn regex(&self) -> Regex {
         Regex::clone(&self.regex)
     }
-
-    /// Whether it fits only with its classes limited to ASCII.
-    pub fn is_narrowed(&self) -> bool {
-        self.regex.as_str() != self.text
-    }
 }
 
 /// Translates a regular expression of Go, in which `\w` has only ASCII, and more characters stand for themselves.

@@ -28,7 +28,6 @@ fn options_survive_their_text_form() {
         let text = format!("https://a.test,port=1,{options};http://b.test,port=2");
         let routes = Route::list(&text).unwrap();
         assert_eq!(routes.len(), 2, "{options}");
-        assert!(routes[0].is_extended() && !routes[1].is_extended());
         assert_eq!(routes[0].to_string().parse().as_ref(), Ok(&routes[0]));
     }
 }

@@ -110,11 +110,6 @@ impl ContainerSpec {
             namespaces: Namespaces::default(),
         }
     }
-
-    /// Whether it needs [`crate::level::Feature::Isolation`].
-    pub fn uses_isolation(&self) -> bool {
-        self.cgroup != CgroupOptions::default() || self.namespaces != Namespaces::default()
-    }
 }
 
 /// When a node pulls an image from the registry.

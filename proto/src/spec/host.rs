@@ -2,8 +2,6 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use super::ContainerSpec;
-
 /// Stands for `host-gateway`, which each node replaces by its own address. It lies in the discard-only block of
 /// RFC 6666, so no real host has it.
 pub const GATEWAY: IpAddr = IpAddr::V6(Ipv6Addr::new(
@@ -24,12 +22,5 @@ pub fn address_text(address: IpAddr) -> String {
     match address {
         GATEWAY => GATEWAY_TEXT.to_owned(),
         _ => address.to_string(),
-    }
-}
-
-impl ContainerSpec {
-    /// Whether it needs [`crate::level::Feature::HostGateway`].
-    pub fn uses_host_gateway(&self) -> bool {
-        self.hosts.iter().any(|(_, address)| *address == GATEWAY)
     }
 }

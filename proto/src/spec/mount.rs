@@ -39,12 +39,7 @@ pub enum MountSource {
     },
 }
 
-impl Mount {
-    /// Whether it needs [`crate::level::Feature::TmpfsOptions`].
-    pub fn has_tmpfs_options(&self) -> bool {
-        matches!(&self.source, MountSource::Tmpfs { options, .. } if !options.is_empty())
-    }
-}
+impl Mount {}
 
 impl super::ContainerSpec {
     /// Returns the writable named volumes whose data is on the node.

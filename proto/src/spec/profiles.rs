@@ -31,12 +31,6 @@ pub fn apparmor(spec: &ContainerSpec) -> &str {
     }
 }
 
-/// Whether a container has a profile of the user's, which an older release would ignore.
-pub fn has_custom(spec: &ContainerSpec) -> bool {
-    spec.labels.contains_key(Seccomp::PROFILE_LABEL)
-        || ![DEFAULT, UNCONFINED].contains(&apparmor(spec))
-}
-
 /// Checks the name of an AppArmor profile.
 ///
 /// # Errors
@@ -96,10 +90,7 @@ mod tests {
         ] {
             let mut spec = labelled(label, value);
             spec.privileges.privileged = privileged;
-            assert_eq!(
-                (apparmor(&spec), has_custom(&spec)),
-                (expected, value == "own")
-            );
+            assert_eq!(apparmor(&spec), expected);
         }
     }
 

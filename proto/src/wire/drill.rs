@@ -300,7 +300,7 @@ mod tests {
         }
         let unknown = wire::DrillFault {
             id: vec![0; 16],
-            ..v1::DrillFault::default()
+            ..wire::DrillFault::default()
         };
         assert!(Fault::try_from(unknown).is_err());
         let wide = wire::DrillCut {

@@ -18,7 +18,7 @@ use crate::volume_move::MovePhase;
 use crate::wire;
 
 macro_rules! enumeration {
-    ($wire:ident, $domain:ident, $($value:ident),+) => {
+    ($wire:ident, $domain:ident, $($value:ident),+ $(; only in requests: $($other:ident),+)?) => {
         impl From<$domain> for wire::$wire {
             fn from(value: $domain) -> Self {
                 match value {
@@ -36,6 +36,9 @@ macro_rules! enumeration {
                         Err(WireError::new(stringify!($wire), "has no value"))
                     }
                     $(wire::$wire::$value => Ok(Self::$value),)+
+                    $($(wire::$wire::$other)|+ => {
+                        Err(WireError::new(stringify!($wire), "is valid only in a request"))
+                    })?
                 }
             }
         }
@@ -104,7 +107,8 @@ enumeration!(
     Node,
     Link,
     Leader,
-    Disk
+    Disk;
+    only in requests: Reboot, Pause
 );
 enumeration!(EndpointMode, EndpointMode, Vip, Dnsrr);
 enumeration!(FailureAction, FailureAction, Pause, Continue, Rollback);

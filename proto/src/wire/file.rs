@@ -232,14 +232,14 @@ mod tests {
                 "{:?}",
                 wire::CreateFileRequest {
                     content: bytes.clone(),
-                    ..v1::CreateFileRequest::default()
+                    ..wire::CreateFileRequest::default()
                 }
             ),
             format!(
                 "{:?}",
                 wire::RotateFileRequest {
                     content: bytes.clone(),
-                    ..v1::RotateFileRequest::default()
+                    ..wire::RotateFileRequest::default()
                 }
             ),
         ];

@@ -1,11 +1,12 @@
-//! Conversions between protobuf messages and this crate's types: `TryFrom` decodes, `From` encodes.
+//! The generated messages, clients and servers, which are used only at the API boundary, and the conversions between
+//! messages and this crate's types: `TryFrom` decodes, `From` encodes.
 //!
 //! Decoding checks a message in full: an id has 16 bytes, a port 16 bits, an enum a known value. Nothing is guessed or
 //! filled in, and a value that a message cannot represent is not sent. Whether a value makes sense in the cluster is
 //! checked elsewhere.
 
 mod assignment;
-mod cluster;
+mod clusters;
 mod container;
 mod difference;
 mod drill;
@@ -15,7 +16,9 @@ mod enumeration;
 mod event;
 mod field;
 mod file;
+mod hello;
 mod isolation;
+mod methods;
 mod network;
 mod node;
 mod registry;
@@ -26,10 +29,8 @@ mod service;
 mod spec;
 mod standalone;
 mod subject;
-pub mod successor;
 mod task;
 mod token;
-pub mod v2;
 mod view;
 
 #[cfg(test)]
@@ -43,20 +44,27 @@ pub use field::{
 };
 
 pub use file::{content, content_message};
+pub use generated::{v1::*, v2::*};
+pub use hello::KERNEL_LABEL;
 pub use registry::with_auth;
 pub use subject::Subject;
 
 /// Paths of all RPCs in the schema, such as `/skep.v1.Control/GetService`.
 pub const CALLS: &[&str] = include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
-/// The generated messages, clients and servers. Used only at the API boundary.
-pub mod v1 {
-    #![expect(
-        missing_docs,
-        clippy::too_many_lines,
-        clippy::large_enum_variant,
-        clippy::allow_attributes,
-        reason = "generated; the schema describes what needs it"
-    )]
-    tonic::include_proto!("skep.v1");
+#[expect(
+    missing_docs,
+    clippy::too_many_lines,
+    clippy::large_enum_variant,
+    clippy::allow_attributes,
+    reason = "generated; the schema describes what needs it"
+)]
+mod generated {
+    pub mod v1 {
+        tonic::include_proto!("skep.v1");
+    }
+
+    pub mod v2 {
+        tonic::include_proto!("skep.v2");
+    }
 }

@@ -32,12 +32,3 @@ impl fmt::Debug for wire::JoinRequest {
             .finish_non_exhaustive()
     }
 }
-
-impl fmt::Debug for wire::JoinRequest {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("JoinRequest")
-            .field("hostname", &self.hostname)
-            .field("secret", &"(not shown)")
-            .finish_non_exhaustive()
-    }
-}

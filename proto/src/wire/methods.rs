@@ -1,33 +1,7 @@
-//! The generated messages and services of feature level 7 and later.
-//!
-//! They can grow without breaking a Rust program: messages and enums are non-exhaustive, and the methods of a service
-//! have default bodies. Other crates build a message with [`crate::message!`].
+//! Small methods of generated types.
 
+use super::{AuditQuery, RunStatus, TaskLog, VolumeLoss};
 use crate::option;
-
-#[expect(
-    missing_docs,
-    clippy::too_many_lines,
-    clippy::allow_attributes,
-    reason = "generated; the schema describes what needs it"
-)]
-mod generated {
-    tonic::include_proto!("skep.v2");
-}
-
-pub use generated::*;
-
-/// Builds a non-exhaustive struct like a struct literal. Fields that are left out have their default.
-#[macro_export]
-macro_rules! message {
-    ($($path:ident)::+ { $($field:ident $(: $value:expr)?),+ $(,)? }) => {{
-        let mut message = $($path)::+::default();
-        $(message.$field = $crate::message!(@value $field $($value)?);)+
-        message
-    }};
-    (@value $field:ident) => { $field };
-    (@value $field:ident $value:expr) => { $value };
-}
 
 impl From<Option<option::VolumeLoss>> for VolumeLoss {
     fn from(from: Option<option::VolumeLoss>) -> Self {
