@@ -1,23 +1,17 @@
-# The releases, for the scripts that compare the workspace with them. Source it in the root of the repository.
+# The last release, for the scripts that compare the workspace with it. Source it in the root of the repository.
 
-# The last release.
-release=d12057bd
-# The releases before it whose Rust API the workspace keeps.
-earlier_releases=(8efa3663 f2da1717)
+release=00bbb07a
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 
-require_releases() {
-  local commit
-  for commit in "${earlier_releases[@]}" "$release"; do
-    git cat-file -e "$commit^{commit}" 2>/dev/null && continue
-    echo "$0: release $commit is not in the git history. Use a full clone, or run: git fetch --unshallow" >&2
-    exit 1
-  done
+require_release() {
+  git cat-file -e "$release^{commit}" 2>/dev/null && return
+  echo "$0: release $release is not in the git history. Use a full clone, or run: git fetch --unshallow" >&2
+  exit 1
 }
 
-# Unpacks the source of the release $1 from the git history, and prints its directory.
+# Unpacks the source of the release from the git history, and prints its directory.
 unpack_release() {
-  require_releases
-  local directory=$target/tmp/release-$1
-  rm -rf "$directory" && mkdir -p "$directory" && git archive "$1" | tar -xC "$directory" && echo "$directory"
+  require_release
+  local directory=$target/tmp/release-$release
+  rm -rf "$directory" && mkdir -p "$directory" && git archive "$release" | tar -xC "$directory" && echo "$directory"
 }

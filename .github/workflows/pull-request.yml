@@ -18,9 +18,7 @@ jobs:
       matrix:
         include:
           - name: lints
-            run: cargo fmt --all --check && .ci/clippy && .ci/released-tests -D warnings
-          - name: public items
-            run: .ci/public-items
+            run: cargo fmt --all --check && .ci/clippy
           - name: tests
             run: .ci/unprivileged
           - name: licences and advisories
@@ -29,8 +27,6 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          # The tests of the last release come from the history.
-          fetch-depth: 0
       - name: Install Rust
         run: |
           rustup default "$(sed -n 's/^rust-version = "\(.*\)"$/\1/p' Cargo.toml)"

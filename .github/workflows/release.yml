@@ -43,8 +43,25 @@ jobs:
           path: ${{ runner.temp }}/release
       - name: Run the client
         run: tests/client-alone "$RUNNER_TEMP"/release/skep-client-*-macos-aarch64
+  arm64:
+    needs: build
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: ${{ runner.temp }}/release
+      - name: Run the demo and the limits on an emulated machine
+        run: |
+          sudo apt-get update -qq && sudo apt-get install -y -qq qemu-system-arm mmdebstrap debian-archive-keyring kmod cpio
+          chmod +x "$RUNNER_TEMP"/release/skep-[0-9]*-linux-aarch64
+          sudo tests/vm/kernel.sh arm64 bookworm "$RUNNER_TEMP"/release/skep-[0-9]*-linux-aarch64
   release:
-    needs: macos
+    needs: [macos, arm64]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:

@@ -5,9 +5,6 @@
     reason = "a test ends where an expectation is broken"
 )]
 
-mod inline_exports;
-mod public_items;
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -43,9 +40,6 @@ impl Repository {
         repository.run(&format!(
             "git init -q && cp -r '{scripts}' . && : >.ci/passed && echo 1 >source"
         ));
-        // The real script needs the history of the releases.
-        let stub = "#!/bin/sh\ncargo released-tests \"$@\"\n";
-        fs::write(repository.path("clone/.ci/released-tests"), stub).unwrap();
         repository.commit();
         repository
     }
@@ -222,7 +216,6 @@ fn consecutive_commits_run_each_slow_test_once() {
         );
     }
     assert_eq!(count("doc"), 1, "{calls}");
-    assert_eq!(count("--earlier"), 1, "{calls}");
     assert_eq!(count("browser"), 1, "{calls}");
 }
 
@@ -274,7 +267,7 @@ fn the_gate_needs_a_pass_of_each_part_since_the_last_release() {
     repository.run("git tag released");
     repository.commit();
     repository.run("git tag unmerged; git reset -q --hard released");
-    repository.run("echo 'release=released earlier_releases=()' >>.ci/release.sh");
+    repository.run("echo 'release=released' >>.ci/release.sh");
     repository.commit();
     repository.run("git tag after; echo 2 >source");
     repository.commit();

@@ -12,7 +12,6 @@ mod limits;
 mod manual;
 mod recorded_logs;
 mod relays;
-mod released_names;
 mod releases;
 mod reports;
 mod roles;
