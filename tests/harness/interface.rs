@@ -31,6 +31,10 @@ const SET_UP: &str = "
     drill task web --max-recovery 100s
     notify add --after 1h pager http://127.0.0.1:1/
     backup config --repository /tmp/repository --password-secret key
+    stack deploy -c /tmp/stack.yaml --reason first --commit 1a2b3c blog
+    token create --stack blog --allow host=blog.test writer
+    service create --name saved --mount source=notes,target=/notes --update-monitor 100ms skep/hello
+    backup now saved
     service create --detach --name unplaced --constraint node.labels.disk==none skep/hello";
 
 /// Commands that print JSON with `--format json` and with `--format array`. A name in capitals stands for an id.
@@ -40,9 +44,11 @@ const LISTS: &str = "service ls, service ps web, service inspect web, node ls, n
     container inspect TASK, container stats --no-stream, stack ls, stack ps shop, stack services shop, token ls, \
     context ls, rollout history web, drill ls, drill inspect DRILL, system info, system df, \
     container inspect solo, network inspect app, image history skep/hello, route ls, job ls, \
-    job history nightly, volume ls --cluster, backup ls, notify ls";
+    job history nightly, volume ls --cluster, backup ls, notify ls, audit, stack history blog, \
+    token inspect writer, context inspect default, image df, service stats --no-stream web, task ls";
 /// Commands that print JSON as they are.
-const OTHERS: &str = "events --since rev:0 --until 0s --format json, drill plan task web --output json, status --format json";
+const OTHERS: &str = "events --since rev:0 --until 0s --format json, drill plan task web --output json, status --format json, \
+    task why unplaced --format json";
 
 /// Every command, alias, flag and enumerated value of this build.
 pub fn commands() -> BTreeSet<String> {
@@ -87,7 +93,8 @@ pub fn outputs(program: &str) -> BTreeSet<String> {
     let cluster = Cluster::up_with(program, 1, 0, &["--metrics-addr", "127.0.0.1:9323"]);
     cluster.shell(
         "node-1",
-        "echo sesame >/tmp/text; echo 'unknown = 1' >/tmp/skep.toml",
+        "echo sesame >/tmp/text; echo 'unknown = 1' >/tmp/skep.toml
+         echo 'services: {web: {image: skep/hello, deploy: {update_config: {monitor: 100ms}}}}' >/tmp/stack.yaml",
     );
     install_restic(&cluster, "node-1");
     let files = [

@@ -16,7 +16,7 @@ use skep_proto::task::Slot;
 
 use super::manager::Payload;
 use super::rng::Rng;
-use super::{MACHINES, World, pauses, volumes};
+use super::{MACHINES, World, maintenance, pauses, stacks, volumes};
 
 /// Entries with their log indexes.
 pub type Log = Vec<(u64, LogEntry)>;
@@ -37,7 +37,13 @@ pub fn committed(seed: u64) -> Vec<(&'static str, Log)> {
     let mut with_pauses = World::new(seed, None);
     pauses::run(&mut with_pauses).expect("the invariants hold");
     let with_backups = run(World::with_backups(seed, None));
+    let with_stacks = stacks::run(seed, true).expect("the invariants hold");
+    let with_turns = maintenance::run(seed, None).expect("the invariants hold");
     vec![
+        ("stacks", with_stacks.entries()),
+        ("disturbed-stacks", disturb(with_stacks.entries(), seed)),
+        ("maintenance", with_turns.entries()),
+        ("disturbed-maintenance", disturb(with_turns.entries(), seed)),
         ("disturbed-backups", disturb(with_backups.clone(), seed)),
         ("backups", with_backups),
         ("encryption", run(World::with_encryption(seed, None))),

@@ -104,6 +104,12 @@ pub fn simulate_with_maintenance(
     seed: u64,
     flaw: Option<Flaw>,
 ) -> Result<u64, Vec<InvariantViolation>> {
+    let operators = run(seed, flaw)?.maintenance;
+    Ok(operators.map_or(0, |operators| operators.succeeded))
+}
+
+/// Returns the world after all its turns.
+pub(super) fn run(seed: u64, flaw: Option<Flaw>) -> Result<World, Vec<InvariantViolation>> {
     let mut world = World::with_workloads(seed);
     world.maintenance = Some(Operators {
         flaw,
@@ -122,7 +128,7 @@ pub fn simulate_with_maintenance(
         }
         world.verdict()?;
     }
-    Ok(world.maintenance.map_or(0, |operators| operators.succeeded))
+    Ok(world)
 }
 
 fn manager_on(node: NodeId) -> u64 {

@@ -69,6 +69,11 @@ pub fn simulate_with_stacks(
     seed: u64,
     atomic: bool,
 ) -> Result<BTreeMap<ReleasePhase, u64>, Vec<InvariantViolation>> {
+    Ok(run(seed, atomic)?.pipeline.results)
+}
+
+/// Returns the world after all its deploys.
+pub(super) fn run(seed: u64, atomic: bool) -> Result<World, Vec<InvariantViolation>> {
     let mut world = World::new(seed, None);
     world.faults = false;
 
@@ -114,7 +119,7 @@ pub fn simulate_with_stacks(
         world.note(39, Err(found));
     }
     world.verdict()?;
-    Ok(world.pipeline.results)
+    Ok(world)
 }
 
 fn version_of(spec: &TaskSpec) -> u64 {
