@@ -1,4 +1,4 @@
-//! Upgrades a cluster from an earlier release to this one, node by node, and checks that it works at every step.
+//! Upgrades a cluster from the last release to this one, node by node, and checks that it works at every step.
 
 #![expect(
     clippy::unwrap_used,
@@ -7,17 +7,21 @@
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 
 use skep_harness::cluster::{Cluster, node};
-use skep_harness::releases::{self, LAST};
-use skep_proto::level::{ClusterFeature, KNOWN};
+use skep_harness::load::{Load, Stop};
+use skep_harness::releases;
+use skep_proto::level::KNOWN;
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
 /// Daemon and command line of a node.
 const INSTALLED: &str = "/run/lab/bin/skep-tested";
 const NODES: usize = 4;
+/// The published port of the service that is under load.
+const PORT: u16 = 8080;
+const REQUESTS_PER_SECOND: u32 = 40;
 
 /// As a package does it. Only the lists that the harness reads are always made by the command line of this release.
 fn install(cluster: &Cluster, on: &str, program: &Path) {
@@ -92,89 +96,120 @@ fn routes_are_served(cluster: &Cluster) {
     }
 }
 
-#[test]
-fn two_releases_run_side_by_side_and_no_container_stops() {
-    upgrade_from(LAST, 8);
-}
-
-#[test]
-fn a_cluster_of_the_third_release_is_upgraded_directly() {
-    upgrade_from("f2da1717", 7);
-}
-
-#[test]
-fn a_cluster_of_the_second_release_is_upgraded_directly() {
-    upgrade_from("8efa3663", 6);
-}
-
-#[test]
-fn a_cluster_of_the_first_release_is_upgraded_directly() {
-    upgrade_from("08d0bc4", 5);
-}
-
-/// `level` is the feature level of the release.
-fn upgrade_from(release: &str, level: u32) {
-    let (former, this) = (releases::binary(release), Path::new(SKEP));
+/// Returns a cluster of the last release, with tasks and a standalone container on each node.
+fn released_cluster(released: &Path) -> Cluster {
     let cluster = Cluster::bare(SKEP, NODES);
-    (1..=NODES).for_each(|it| install(&cluster, &node(it), &former));
+    for on in (1..=NODES).map(node) {
+        install(&cluster, &on, released);
+    }
     let cluster = cluster.founded(3, 1);
-    cluster.skep_ok("node-1", "network create front");
-    let how =
+
+    cluster.skep_ok("node-1", "network create --attachable front");
+    let global =
         "--mode global --network front --update-parallelism 2 --update-monitor 100ms skep/hello";
     let mount =
         "--mount type=volume,src=disk,dst=/disk,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
-    for own in [&format!("--name stays {mount}"), "--name changes"] {
-        cluster.skep_ok("node-1", &format!("service create {own} {how}"));
+    let site = "--replicas 2 --update-monitor 100ms --route http://site.test,port=80 skep/hello";
+    for service in [
+        format!("--name stays --publish {PORT}:80 {mount} {global}"),
+        format!("--name changes {global}"),
+        format!("--name site {site}"),
+    ] {
+        cluster.skep_ok("node-1", &format!("service create {service}"));
     }
-    let has_routes = level >= ClusterFeature::Routes.level();
-    if has_routes {
-        let site =
-            "--name site --replicas 2 --update-monitor 100ms --route http://site.test,port=80";
-        cluster.skep_ok("node-1", &format!("service create {site} skep/hello"));
+
+    for on in (1..=NODES).map(node) {
+        let run = format!("run -d --name solo-{on} --network front skep/hello");
+        cluster.skep_ok(&on, &run);
     }
-    let site_works = || {
-        if has_routes {
-            routes_are_served(&cluster);
-            cluster.skep_ok("node-1", "service update --force site");
-            routes_are_served(&cluster);
-        }
-    };
-    let containers = || -> BTreeSet<String> {
-        let tasks = cluster.running("node-1", "stays");
-        tasks
-            .iter()
-            .map(|it| format!("{} {}", it["id"], it["pid"]))
-            .collect()
-    };
-    let risen = || {
-        let output = cluster.skep_ok("node-1", "events --since rev:0 --until 0s -f type=cluster");
-        output.contains(&format!("featurelevel.new={KNOWN}"))
-    };
-    let before = containers();
-    assert_eq!(before.len(), NODES);
+    cluster
+}
+
+/// Returns the IDs and processes of the containers that must outlive the upgrade.
+fn lasting_containers(cluster: &Cluster) -> BTreeSet<String> {
+    let tasks = cluster.running("node-1", "stays").into_iter();
+    let tasks = tasks.map(|task| format!("{} {}", task["id"], task["pid"]));
+    let standalone = (1..=NODES).map(node).map(|on| {
+        let inspect = "container inspect -f {{.Id}},{{.State.Pid}},{{.State.Status}}";
+        let found = cluster.skep_ok(&on, &format!("{inspect} solo-{on}"));
+        assert!(found.trim().ends_with(",running"), "{on}: {found}");
+        found
+    });
+    tasks.chain(standalone).collect()
+}
+
+fn has_risen(cluster: &Cluster) -> bool {
+    let events = cluster.skep_ok("node-1", "events --since rev:0 --until 0s -f type=cluster");
+    events.contains(&format!("featurelevel.new={KNOWN}"))
+}
+
+fn site_works(cluster: &Cluster) {
+    routes_are_served(cluster);
+    cluster.skep_ok("node-1", "service update --force site");
+    routes_are_served(cluster);
+}
+
+fn upgrade_each_node(cluster: &Cluster, released: &Path) {
+    let current = Path::new(SKEP);
+
     // Who gets which release, and who leads then. Until the level has risen there is a way back.
     for (on, program, leader) in [
-        ("node-2", this, "node-1"),
-        ("node-3", this, "node-3"),
-        ("node-3", &former, "node-2"),
-        ("node-1", this, "node-3"),
+        ("node-2", current, "node-1"),
+        ("node-3", current, "node-3"),
+        ("node-3", released, "node-2"),
+        ("node-1", current, "node-3"),
     ] {
-        install(&cluster, on, program);
-        lead(&cluster, leader);
-        works(&cluster);
-        site_works();
-        assert!(!risen());
+        install(cluster, on, program);
+        lead(cluster, leader);
+        works(cluster);
+        site_works(cluster);
+        assert!(!has_risen(cluster));
     }
+
+    // The worker comes last, so it runs the last release at the new level.
     for on in ["node-3", "node-4"] {
-        install(&cluster, on, this);
-        cluster.until("the level is that of this release", || {
-            level == KNOWN || risen()
-        });
-        works(&cluster);
-        site_works();
+        install(cluster, on, current);
+        cluster.until("the level is that of this release", || has_risen(cluster));
+        works(cluster);
+        site_works(cluster);
     }
-    assert_eq!(containers(), before);
+}
+
+#[test]
+fn a_loaded_cluster_is_upgraded_and_loses_no_container_and_no_request() {
+    let released = releases::binary();
+    let cluster = released_cluster(&released);
+    let before = lasting_containers(&cluster);
+    assert_eq!(before.len(), 2 * NODES);
+
+    let addresses = (1..=NODES).map(|number| cluster.lab.address(&node(number)).unwrap());
+    let ports = addresses.map(|address| SocketAddr::from((address, PORT)));
+    let load = Load::new(ports.collect(), REQUESTS_PER_SECOND);
+    cluster.until("each node serves the port", || {
+        let is_answered = cluster.lab.in_network("outside", || load.is_answered());
+        is_answered.unwrap()
+    });
+
+    std::thread::scope(|scope| {
+        let _stop = Stop(&load);
+        scope.spawn(|| cluster.lab.in_network("outside", || load.run()).unwrap());
+        upgrade_each_node(&cluster, &released);
+    });
+
+    load.was_real();
+    assert_eq!(load.seen().lost, [""; 0]);
+    assert_eq!(lasting_containers(&cluster), before);
+    standalone_container_works(&cluster, "node-4");
     stops_cleanly(&cluster, "node-4");
+}
+
+/// A standalone container that the earlier release started resolves names, and can be stopped.
+fn standalone_container_works(cluster: &Cluster, on: &str) {
+    let found = cluster.skep_ok(on, &format!("exec solo-{on} /hello resolve solo-node-1"));
+    assert_eq!(found.lines().count(), 1, "{found}");
+
+    cluster.skep_ok(on, &format!("stop solo-{on}"));
+    assert_eq!(cluster.skep_ok(on, &format!("wait solo-{on}")).trim(), "0");
 }
 
 /// A container that the earlier release started gets its stop signal, and its volume is unmounted when it has stopped.

@@ -1,24 +1,24 @@
-//! The binaries of earlier releases.
+//! The binary of the last release.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 /// The last release.
-pub const LAST: &str = "d12057bd";
+pub const LAST: &str = "00bbb07a";
 
-/// The binary of a release, built once from the git history. `SKEP_RELEASED` may name that of the last release.
-pub fn binary(release: &str) -> PathBuf {
-    build(release, "dev", "debug")
+/// Builds it once from the git history, unless `SKEP_RELEASED` names it.
+pub fn binary() -> PathBuf {
+    build("dev", "debug")
 }
 
 /// Like [`binary`], but optimised.
-pub fn optimised_binary(release: &str) -> PathBuf {
-    build(release, "release", "release")
+pub fn optimised_binary() -> PathBuf {
+    build("release", "release")
 }
 
-fn build(release: &str, profile: &str, output: &str) -> PathBuf {
-    let place = crate::packages::cache().join(release);
-    if let Some(binary) = std::env::var_os("SKEP_RELEASED").filter(|_| release == LAST) {
+fn build(profile: &str, output: &str) -> PathBuf {
+    let place = crate::packages::cache().join(LAST);
+    if let Some(binary) = std::env::var_os("SKEP_RELEASED") {
         // The nodes have their own /tmp, but see the target directory.
         std::fs::create_dir_all(&place).unwrap();
         std::fs::copy(binary, place.join("skep")).unwrap();
@@ -27,13 +27,13 @@ fn build(release: &str, profile: &str, output: &str) -> PathBuf {
     let build = "mkdir -p \"$1\"; git archive \"$0\" | tar -xC \"$1\"; cd \"$1\"; \
                  CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --profile \"$2\" --target-dir target";
     let mut shell = Command::new("sh");
-    shell.args(["-ec", build, release]).arg(&place).arg(profile);
+    shell.args(["-ec", build, LAST]).arg(&place).arg(profile);
     let built = shell
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .status();
     assert!(
         built.unwrap().success(),
-        "cannot build {release}; a shallow clone lacks it: git fetch --unshallow"
+        "cannot build {LAST}; a shallow clone lacks it: git fetch --unshallow"
     );
     place.join("target").join(output).join("skep")
 }

@@ -1,5 +1,6 @@
 //! This release reads the on-disk state of every earlier one. The certificates in it may have expired long ago.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,6 +24,8 @@ use skep_proto::wire;
 use skep_proto::wire::cluster_volumes_client::ClusterVolumesClient;
 use skep_proto::wire::control_client::ControlClient;
 use skep_proto::wire::notifications_client::NotificationsClient;
+use skep_proto::wire::stacks_client::StacksClient;
+use skep_proto::wire::tokens_client::TokensClient;
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
 use skep_worker::step::Moment;
@@ -50,6 +53,11 @@ fn has_level_7(release: &Path) -> bool {
 /// Whether the fixture has backups, webhooks and a paused rollout.
 fn has_level_8(release: &Path) -> bool {
     release.join("repository.tar.zst").exists()
+}
+
+/// Whether the fixture has the releases of a stack, and stack tokens.
+fn has_level_9(release: &Path) -> bool {
+    release.ends_with("00bbb07a")
 }
 
 /// A node's data root of that release.
@@ -188,6 +196,42 @@ async fn holds_records_of_level_8(manager: &Manager) {
     );
 }
 
+async fn holds_records_of_level_9(manager: &Manager) {
+    let mut stacks = StacksClient::new(manager.user_service());
+    let stack = "shop".to_owned();
+    let listed = stacks.list_releases(wire::ListReleasesRequest { stack });
+    let releases = listed.await.expect("the releases").into_inner().releases;
+    let releases = releases
+        .iter()
+        .map(|release| (&*release.why, &*release.commit, release.rollback_to));
+    assert_eq!(
+        Vec::from_iter(releases),
+        [
+            ("first", "1a2b3c", None),
+            ("second", "", None),
+            ("third", "1a2b3c", Some(1))
+        ]
+    );
+
+    let mut tokens = TokensClient::new(manager.user_service());
+    let listed = tokens.list_tokens(wire::ListTokensRequest::default());
+    let rights = listed.await.expect("the tokens").into_inner().stack_tokens;
+    let rights = rights
+        .iter()
+        .map(|token| format!("{} {}", token.stacks.join(","), token.allowed.join(",")));
+    assert_eq!(
+        BTreeSet::from_iter(rights),
+        ["preview-* ", "shop host=*.shop.test"]
+            .map(String::from)
+            .into()
+    );
+
+    let state = manager.state();
+    let web = state.service_named("shop_web").expect("a service");
+    assert_eq!(web.spec.task.container.env, ["V=1"]);
+    assert!(web.spec.labels["skep.route"].ends_with("sticky"));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_manager_opens_the_data_of_each_release() {
     channel::install_provider();
@@ -232,6 +276,9 @@ async fn a_manager_opens_the_data_of_each_release() {
         }
         if has_level_8(&release) {
             holds_records_of_level_8(&manager).await;
+        }
+        if has_level_9(&release) {
+            holds_records_of_level_9(&manager).await;
         }
         manager.stop().await;
     }
@@ -281,10 +328,12 @@ fn a_backup_of_each_release_is_read() {
         let services = 3
             + usize::from(has_volume_move(&release))
             + 2 * usize::from(has_level_7(&release))
-            + 2 * usize::from(has_level_8(&release));
+            + 2 * usize::from(has_level_8(&release))
+            + usize::from(has_level_9(&release));
+        let networks = 2 + usize::from(has_level_9(&release));
         assert_eq!(
             (content.nodes, content.services, content.networks),
-            (2, services, 2)
+            (2, services, networks)
         );
     }
 }

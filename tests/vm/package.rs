@@ -80,7 +80,7 @@ pub fn with_last_release() -> PathBuf {
                   tar -cf releases.tar --remove-files skep old old.service";
     let ended = Command::new("sh")
         .args(["-ec", script, &path()])
-        .arg(releases::optimised_binary(releases::LAST))
+        .arg(releases::optimised_binary())
         .args([env!("CARGO_MANIFEST_DIR"), releases::LAST])
         .current_dir(packages::cache())
         .status();
