@@ -19,9 +19,7 @@ use tonic::{Code, Response, Status};
 
 use crate::error::RpcError;
 use crate::method::{Method, Route, Scope, Streamed};
-use crate::transport::{
-    AuthTransport, Channels, Connected, InProcess, Opening, RawResponses, Server,
-};
+use crate::transport::{Channels, Connected, InProcess, Opening, RawResponses, Server};
 
 /// How a request ID starts on the wire: field 1, with a length of 16 bytes.
 const REQUEST_ID_HEADER: [u8; 2] = [0x0a, 16];
@@ -41,7 +39,10 @@ pub struct Client {
 impl Client {
     /// Uses an open connection, such as that of [`Channels::remote`].
     pub fn new(channels: Channels) -> Self {
-        Self::from_grpc(Grpc::new(channels.cluster), Grpc::new(channels.node))
+        Self::of(Arc::new(Connected {
+            cluster: Grpc::new(channels.cluster),
+            node: Grpc::new(channels.node),
+        }))
     }
 
     /// Connects to the daemon that listens on the Unix socket `path`.
@@ -55,14 +56,7 @@ impl Client {
         })
     }
 
-    /// Shares the connection of generated clients.
-    #[doc(hidden)]
-    pub fn from_grpc(cluster: Grpc<AuthTransport>, node: Grpc<AuthTransport>) -> Self {
-        Self::of(Arc::new(Connected { cluster, node }))
-    }
-
     /// Calls the services of this process. `identity` is added to the extensions of every request.
-    #[doc(hidden)]
     pub fn for_engine_api(routes: Routes, identity: Extensions) -> Self {
         Self::of(Arc::new(InProcess { routes, identity }))
     }
@@ -90,10 +84,7 @@ impl Client {
         request: &Q,
     ) -> Call<R> {
         let requests = vec![with_request_id(method.route, request.encode_to_vec())];
-        decoded(
-            self.send(method.route, requests, only_response),
-            method.unpack,
-        )
+        decoded(self.send(method.route, requests, only_response))
     }
 
     /// Calls a method with its default request.
@@ -121,7 +112,7 @@ impl Client {
         requests: impl Stream<Item = Q> + Send + 'static,
     ) -> Call<R> {
         let opening = self.server.open(method.route, encoded(requests));
-        decoded(only_response(opening), method.unpack)
+        decoded(only_response(opening))
     }
 
     /// Like [`Self::upload`] for requests that are known in advance, so that the call can be repeated.
@@ -133,10 +124,7 @@ impl Client {
         let requests = requests
             .iter()
             .map(|request| request.encode_to_vec().into());
-        decoded(
-            self.send(method.route, requests.collect(), only_response),
-            method.unpack,
-        )
+        decoded(self.send(method.route, requests.collect(), only_response))
     }
 
     /// Calls a method that streams in both directions. The call is never repeated.
@@ -161,7 +149,7 @@ impl Client {
             return attempt();
         }
 
-        // `retry` unwraps one response, and the caller needs the metadata.
+        // `retry` unwraps one response, and both ways must return the same type.
         channel::retry(move || attempt().map(|response| response.map(Response::new))).boxed()
     }
 }
@@ -202,18 +190,8 @@ fn only_response(opening: Opening) -> RawCall<Bytes> {
     })
 }
 
-fn decoded<R: Message + Default + 'static>(
-    call: RawCall<Bytes>,
-    unpack: fn(Response<R>) -> R,
-) -> Call<R> {
-    Box::pin(async move {
-        let (metadata, bytes, extensions) = call.await?.into_parts();
-        Ok(unpack(Response::from_parts(
-            metadata,
-            decode(bytes)?,
-            extensions,
-        )))
-    })
+fn decoded<R: Message + Default + 'static>(call: RawCall<Bytes>) -> Call<R> {
+    Box::pin(async move { decode(call.await?.into_inner()) })
 }
 
 fn decode<R: Message + Default>(bytes: Bytes) -> Result<R, RpcError> {

@@ -5,7 +5,7 @@
 //!
 //! ```no_run
 //! use skep_client::{Client, Code, rpc};
-//! use skep_proto::wire::v1;
+//! use skep_proto::wire;
 //!
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! let client = Client::local("/run/skep/skep.sock".as_ref()).await?;

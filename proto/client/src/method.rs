@@ -2,9 +2,6 @@
 
 use std::marker::PhantomData;
 
-use skep_proto::wire::Warnings;
-use tonic::Response;
-
 /// Who serves a method.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Scope {
@@ -26,8 +23,7 @@ pub(crate) struct Route {
 /// A method with its request `Q` and its response `R`. [`crate::rpc`] lists them.
 pub struct Method<Q, R> {
     pub(crate) route: Route,
-    pub(crate) unpack: fn(Response<R>) -> R,
-    request: PhantomData<fn(Q)>,
+    messages: PhantomData<fn(Q) -> R>,
 }
 
 /// Marks the side of a [`Method`] that is a stream of messages.
@@ -45,22 +41,12 @@ impl<Q, R> Method<Q, R> {
     pub(crate) const fn new(route: Route) -> Self {
         Self {
             route,
-            unpack: Response::into_inner,
-            request: PhantomData,
+            messages: PhantomData,
         }
     }
 
     pub(crate) const fn request_id(mut self) -> Self {
         self.route.has_request_id = true;
-        self
-    }
-
-    /// An older daemon sends the warnings as metadata.
-    pub(crate) const fn warnings(mut self) -> Self
-    where
-        R: Warnings,
-    {
-        self.unpack = R::from_response;
         self
     }
 

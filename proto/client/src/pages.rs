@@ -93,8 +93,7 @@ impl Client {
         })
     }
 
-    /// Reads all pages of a task list. The specs are in `specs`, except from an older manager, which sends one page with
-    /// a spec in each task.
+    /// Reads all pages of a task list. The tasks' specs are in `specs`.
     pub fn list_tasks(&self, request: wire::ListTasksRequest) -> Call<wire::ListTasksAnswer> {
         let mut pages = self.pages(rpc::LIST_TASKS, request);
         Box::pin(async move {

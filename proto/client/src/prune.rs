@@ -101,14 +101,7 @@ impl Prune {
     /// # Errors
     /// Fails if they cannot be listed.
     pub async fn containers(client: &Client, options: &PruneOptions) -> Result<Self, RpcError> {
-        let mut containers = match client.query(rpc::LIST_CONTAINERS).await {
-            // An older daemon in no cluster has none. A remote client, which reaches no daemon, gets no status either.
-            Err(error) if error.code == Code::FailedPrecondition => {
-                client.query(rpc::STATUS).await?;
-                Vec::new()
-            }
-            response => response?.containers,
-        };
+        let mut containers = client.query(rpc::LIST_CONTAINERS).await?.containers;
         containers.retain(|container| {
             let is_exited = container.state() == wire::ContainerState::Exited;
             let is_stopped = skep_docker::is_prunable(container)
@@ -141,11 +134,7 @@ impl Prune {
         let stored = stored(client, options.measures).await?;
         let listed = client.query(rpc::LIST_VOLUMES).await?;
 
-        let volumes = listed
-            .volumes
-            .into_iter()
-            .map(wire::Volume::without_driver_labels);
-        let unused = volumes.filter(|volume| {
+        let unused = listed.volumes.into_iter().filter(|volume| {
             // As in Docker, a volume that mounts a file system or belongs to a plugin stays: other nodes may use its data.
             let is_plain = volume.driver == LOCAL && volume.options.is_empty();
             is_plain
@@ -282,10 +271,8 @@ async fn stored(client: &Client, is_needed: bool) -> Result<wire::StoredAnswer, 
 
 async fn unused_bridges(client: &Client) -> Result<Vec<Network>, RpcError> {
     let entries = match client.query(rpc::LIST_BRIDGES).await {
-        // A remote cluster, or a daemon of an earlier release.
-        Err(error) if matches!(error.code, Code::FailedPrecondition | Code::Unimplemented) => {
-            Vec::new()
-        }
+        // A remote client reaches no daemon.
+        Err(error) if error.code == Code::FailedPrecondition => Vec::new(),
         response => response?.networks,
     };
 
@@ -328,10 +315,10 @@ mod tests {
         }
     }
 
-    /// In the form of an older daemon, without a driver.
     fn volume(name: &str) -> wire::Volume {
         wire::Volume {
             name: name.to_owned(),
+            driver: LOCAL.to_owned(),
             anonymous: true,
             ..Default::default()
         }
@@ -355,6 +342,7 @@ mod tests {
         ] {
             let listed = ok(&wire::ListVolumesAnswer {
                 volumes: vec![volume("a"), volume("b")],
+                warnings: Vec::new(),
             });
             let (client, _) = scripted([listed].into_iter().chain(replies).chain([ok(&())]));
 
@@ -384,15 +372,6 @@ mod tests {
             let (client, _) = scripted([ok(&listed)]);
             let prune = Prune::containers(&client, &options(dialect)).await.unwrap();
             assert_eq!(prune.candidates.len(), count, "{dialect:?}");
-        }
-    }
-
-    #[tokio::test]
-    async fn a_container_prune_fails_if_it_reaches_no_daemon() {
-        for (status, succeeds) in [(ok(&()), true), (failed(Code::FailedPrecondition), false)] {
-            let (client, _) = scripted([failed(Code::FailedPrecondition), status]);
-            let prune = Prune::containers(&client, &options(Dialect::Skep)).await;
-            assert_eq!(prune.is_ok(), succeeds);
         }
     }
 }

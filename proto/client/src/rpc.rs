@@ -69,7 +69,6 @@ methods! {
         CLUSTER_EXEC = Exec(Streamed<wire::ExecInput>) -> Streamed<wire::ExecOutput>;
         PROBE = Probe(wire::ProbeRequest) -> Streamed<wire::Probed>;
         ANONYMOUS_VOLUMES = AnonymousVolumes(wire::AnonymousVolumesRequest) -> wire::AnonymousVolumesAnswer;
-        NODE_USAGE = Usage(wire::UsageRequest) -> wire::UsageAnswer;
         DIAGNOSE_NETWORK = DiagnoseNetwork(wire::DiagnoseNetworkRequest) -> wire::DiagnoseNetworkAnswer;
     }
 
@@ -127,7 +126,6 @@ methods! {
         RUN_JOB = RunJob(wire::RunJobRequest) -> wire::RunJobResponse, request_id;
         SUSPEND_JOB = SuspendJob(wire::SuspendJobRequest) -> wire::SuspendJobResponse, request_id;
         PREDICT_LOSSES = PredictLosses(wire::PredictLossesRequest) -> wire::PredictLossesResponse;
-        MOVE_TASK = MoveTask(wire::MoveTaskRequest) -> wire::MoveTaskResponse;
         LIST_UNREACHABLE_TASKS = ListUnreachableTasks(wire::ListUnreachableTasksRequest) -> wire::ListUnreachableTasksResponse;
     }
 
@@ -188,15 +186,15 @@ methods! {
 
     Node "skep.v1.Local" {
         STATUS = Status(wire::StatusRequest) -> wire::StatusAnswer;
-        DESCRIBE = Describe(wire::DescribeRequest) -> wire::DescribeAnswer, warnings;
+        DESCRIBE = Describe(wire::DescribeRequest) -> wire::DescribeAnswer;
         STORED = Stored(wire::StoredRequest) -> wire::StoredAnswer;
         INIT = Init(wire::InitRequest) -> wire::InitAnswer;
         JOIN = Join(wire::JoinClusterRequest) -> wire::JoinClusterAnswer;
         SET_DATA_PATH = SetDataPath(wire::SetDataPathRequest) -> wire::SetDataPathAnswer;
         LEAVE = Leave(wire::LeaveRequest) -> wire::LeaveAnswer;
         UNLOCK = Unlock(wire::UnlockRequest) -> wire::UnlockAnswer;
-        LOAD_IMAGE = LoadImage(Streamed<wire::ImageChunk>) -> wire::LoadImageAnswer, warnings;
-        IMPORT_IMAGE = ImportImage(Streamed<wire::ImageChunk>) -> wire::LoadImageAnswer, warnings;
+        LOAD_IMAGE = LoadImage(Streamed<wire::ImageChunk>) -> wire::LoadImageAnswer;
+        IMPORT_IMAGE = ImportImage(Streamed<wire::ImageChunk>) -> wire::LoadImageAnswer;
         BACK_UP_CLUSTER = Backup(wire::BackupRequest) -> Streamed<wire::BackupChunk>;
         RESTORE_CLUSTER = Restore(Streamed<wire::RestoreChunk>) -> wire::InitAnswer;
     }
@@ -209,12 +207,12 @@ methods! {
     Node "skep.v1.Images" {
         PULL_IMAGE = Pull(wire::PullRequest) -> Streamed<wire::PullProgress>;
         PUSH_IMAGE = Push(wire::PushRequest) -> Streamed<wire::PushProgress>;
-        LIST_IMAGES = List(wire::ListNodeImagesRequest) -> wire::ListNodeImagesAnswer, warnings;
+        LIST_IMAGES = List(wire::ListNodeImagesRequest) -> wire::ListNodeImagesAnswer;
         INSPECT_IMAGE = Inspect(wire::ImageRequest) -> wire::InspectImageAnswer;
         IMAGE_HISTORY = History(wire::ImageRequest) -> wire::HistoryAnswer;
-        TAG_IMAGE = Tag(wire::TagImageRequest) -> wire::TagImageAnswer, warnings;
-        REMOVE_IMAGE = Remove(wire::RemoveImageRequest) -> wire::RemoveImageAnswer, warnings;
-        PRUNE_IMAGES = Prune(wire::PruneImagesRequest) -> wire::PruneImagesAnswer, warnings;
+        TAG_IMAGE = Tag(wire::TagImageRequest) -> wire::TagImageAnswer;
+        REMOVE_IMAGE = Remove(wire::RemoveImageRequest) -> wire::RemoveImageAnswer;
+        PRUNE_IMAGES = Prune(wire::PruneImagesRequest) -> wire::PruneImagesAnswer;
         IMAGE_DISK_USE = DiskUse(wire::DiskUseRequest) -> wire::DiskUseAnswer;
         SAVE_IMAGES = Save(wire::SaveImagesRequest) -> Streamed<wire::ArchiveChunk>;
         LOGIN = Login(wire::LoginRequest) -> wire::LoginAnswer;
@@ -222,7 +220,7 @@ methods! {
 
     Node "skep.v1.Volumes" {
         CREATE_VOLUME = CreateVolume(wire::CreateVolumeRequest) -> wire::Volume;
-        LIST_VOLUMES = ListVolumes(wire::ListVolumesRequest) -> wire::ListVolumesAnswer, warnings;
+        LIST_VOLUMES = ListVolumes(wire::ListVolumesRequest) -> wire::ListVolumesAnswer;
         GET_VOLUME = GetVolume(wire::GetVolumeRequest) -> wire::Volume;
         REMOVE_VOLUME = RemoveVolume(wire::RemoveVolumeRequest) -> wire::RemoveVolumeAnswer;
         BACK_UP_VOLUME = BackUpVolume(wire::BackUpVolumeRequest) -> Streamed<wire::VolumeBackupChunk>;

@@ -21,7 +21,6 @@ impl Client {
         let client = self.clone();
         let request = wire::GetStatusRequest {
             service_statuses,
-            ..Default::default()
         };
         Box::pin(async move {
             match timeout(LEADER_WAIT, client.call(rpc::GET_CLUSTER_STATUS, &request)).await {

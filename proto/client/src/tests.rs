@@ -8,7 +8,6 @@ use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use prost::Message;
 use skep_proto::wire;
-use skep_proto::wire::{self, Warnings};
 use tonic::{Code, Response, Status};
 
 use crate::method::Route;
@@ -173,17 +172,9 @@ async fn a_list_continues_at_its_page_after_an_election() {
 }
 
 #[tokio::test]
-async fn the_warnings_and_refusals_of_an_older_daemon_are_read() {
-    let warned = wire::TagImageAnswer::default().with_warnings(vec!["damaged".to_owned()]);
-    let (client, _) = scripted([
-        Ok(warned.map(|_| Bytes::new())),
-        Err(Status::unimplemented("")),
-    ]);
+async fn an_unimplemented_call_asks_for_an_upgrade() {
+    let (client, _) = scripted([Err(Status::unimplemented(""))]);
 
-    assert_eq!(
-        client.query(rpc::TAG_IMAGE).await.unwrap().warnings,
-        ["damaged"]
-    );
     let error = client.query(rpc::LIST_JOBS).await.unwrap_err();
     assert!(error.to_string().contains("older release"), "{error}");
 }
