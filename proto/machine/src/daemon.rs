@@ -61,6 +61,9 @@ pub struct DaemonArgs {
     /// Mirror to try first, for docker.io or the named registry.
     #[arg(long, value_name = "[REGISTRY=]URL")]
     pub registry_mirror: Vec<String>,
+    /// The Docker Engine API's TCP listener.
+    #[command(flatten)]
+    pub engine_api: EngineApiArgs,
 }
 
 /// The Docker Engine API's TCP listener.

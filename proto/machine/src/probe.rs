@@ -19,8 +19,8 @@ pub const MAX_RATE: u32 = 200;
 const MAX_IN_FLIGHT: usize = 256;
 /// Maximum bytes read of a response.
 const MAX_RESPONSE: usize = 1 << 20;
-/// Maximum size of a response's header section.
-const MAX_HEAD: usize = 16 << 10;
+/// Maximum header fields of a response; common proxies accept 100.
+const MAX_HEADERS: usize = 256;
 
 /// How a target is probed.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,66 +131,70 @@ async fn ask(endpoint: &ProbeEndpoint) -> Result<(), ProbeError> {
     let mut part = [0; 8 << 10];
     while response.len() < MAX_RESPONSE {
         let length = stream.read(&mut part).await?;
-        if length == 0 || whole(&response) {
-            break;
-        }
         response.extend_from_slice(part.get(..length).unwrap_or_default());
-        if whole(&response) {
+        if length == 0 || is_complete(&response) {
             break;
         }
     }
     check_response(&response)
 }
 
-/// Returns a response's header section and the offset of its body.
-fn head(response: &[u8]) -> Option<(String, usize)> {
-    let searched = response
-        .get(..response.len().min(MAX_HEAD))
-        .unwrap_or_default();
-    let end = searched.windows(4).position(|it| it == b"\r\n\r\n")?;
-    let text = String::from_utf8_lossy(searched.get(..end).unwrap_or_default());
-    Some((text.into_owned(), end + 4))
+/// What a probe needs of a response's header section.
+struct Head {
+    status: u16,
+    content_length: Option<usize>,
+    /// The bytes received after the header section.
+    body_bytes: usize,
 }
 
-fn length(head: &str) -> Option<usize> {
-    let mut fields = head.lines().skip(1).filter_map(|line| line.split_once(':'));
-    let (_, value) = fields.find(|(name, _)| name.trim().eq_ignore_ascii_case("content-length"))?;
-    value.trim().parse().ok()
+impl Head {
+    /// Returns `None` unless `response` starts with a complete and valid header section.
+    fn parse(response: &[u8]) -> Option<Self> {
+        let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+        let mut parsed = httparse::Response::new(&mut headers);
+        let Ok(httparse::Status::Complete(head_bytes)) = parsed.parse(response) else {
+            return None;
+        };
+
+        let content_length = parsed
+            .headers
+            .iter()
+            .find(|header| header.name.eq_ignore_ascii_case("content-length"))
+            .and_then(|header| str::from_utf8(header.value).ok()?.parse().ok());
+        Some(Self {
+            status: parsed.code?,
+            content_length,
+            body_bytes: response.len() - head_bytes,
+        })
+    }
 }
 
 /// Returns whether a response with a `Content-Length` is complete.
-fn whole(response: &[u8]) -> bool {
-    let Some((head, body)) = head(response) else {
-        return false;
-    };
-    length(&head).is_some_and(|length| response.len().saturating_sub(body) >= length)
+fn is_complete(response: &[u8]) -> bool {
+    Head::parse(response).is_some_and(|head| {
+        head.content_length
+            .is_some_and(|length| head.body_bytes >= length)
+    })
 }
 
 fn check_response(response: &[u8]) -> Result<(), ProbeError> {
-    let Some((head, body)) = head(response) else {
-        return Err(ProbeError::Response(match response.is_empty() {
-            true => "the connection was closed without an answer".to_owned(),
-            false => "the response is not HTTP, or was cut short".to_owned(),
-        }));
-    };
-    let first = head.lines().next().unwrap_or_default();
-    let status: Option<u16> = first.split(' ').nth(1).and_then(|code| code.parse().ok());
-    match status {
-        None => Err(ProbeError::Response("the response is not HTTP".to_owned())),
-        Some(status) if status >= 500 => Err(ProbeError::Response(format!(
-            "the response status is {status}"
-        ))),
-        Some(_) => match length(&head) {
-            Some(length)
-                if length <= MAX_RESPONSE && response.len().saturating_sub(body) < length =>
-            {
-                Err(ProbeError::Response(
-                    "the response was cut short".to_owned(),
-                ))
-            }
-            _ => Ok(()),
-        },
+    let lost = |reason: &str| Err(ProbeError::Response(reason.to_owned()));
+    if response.is_empty() {
+        return lost("the connection was closed without an answer");
     }
+    let Some(head) = Head::parse(response) else {
+        return lost("the response is not HTTP, or was cut short");
+    };
+    if head.status >= 500 {
+        return lost(&format!("the response status is {}", head.status));
+    }
+
+    // A longer body is not read to its end.
+    let expected = head.content_length.filter(|length| *length <= MAX_RESPONSE);
+    if expected.is_some_and(|length| head.body_bytes < length) {
+        return lost("the response was cut short");
+    }
+    Ok(())
 }
 
 #[cfg(test)]
