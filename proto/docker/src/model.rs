@@ -156,7 +156,6 @@ impl<T: Default> Field for Unsupported<T> {
 }
 
 /// Declares objects that are only written. `..name: Type` includes the fields of another object.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! responses {
     ($($(#[$doc:meta])* struct $name:ident {
