@@ -14,10 +14,10 @@ use skep_fs::walk::Node;
 
 use tokio::sync::Notify;
 
-use crate::job::Waiter;
 use crate::key::Hasher;
 use crate::plan::Permissions;
 use crate::scratch::cannot;
+use crate::waiter::Waiter;
 
 #[derive(Debug)]
 pub struct CacheMounts {

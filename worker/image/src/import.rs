@@ -66,26 +66,16 @@ impl Store {
         reader: &mut dyn Read,
         config: &ImageConfig,
     ) -> Result<Loaded, ImageError> {
-        self.import_for(reader, config, &ImagePlatform::default(), "")
+        self.import_for(
+            reader,
+            config,
+            &ImagePlatform::default(),
+            &ImportNote::default(),
+        )
     }
 
-    /// Like [`Store::import`], for files of any platform.
+    /// Like [`Store::import`], for files of any platform. The digest depends on `note` too.
     pub fn import_for(
-        &self,
-        reader: &mut dyn Read,
-        config: &ImageConfig,
-        platform: &ImagePlatform,
-        comment: &str,
-    ) -> Result<Loaded, ImageError> {
-        let note = ImportNote {
-            comment: comment.to_owned(),
-            ..ImportNote::default()
-        };
-        self.import_with_note(reader, config, platform, &note)
-    }
-
-    /// Like [`Store::import_for`]. The digest depends on `note` too.
-    pub fn import_with_note(
         &self,
         reader: &mut dyn Read,
         config: &ImageConfig,

@@ -23,8 +23,6 @@ mod built_in;
 #[cfg(feature = "store")]
 mod commit;
 #[cfg(feature = "store")]
-mod compat;
-#[cfg(feature = "store")]
 mod compress;
 #[cfg(feature = "store")]
 mod config;
@@ -149,6 +147,3 @@ mod full_disk_tests;
 mod samples;
 #[cfg(test)]
 mod store_tests;
-#[cfg(feature = "store")]
-#[doc(hidden)]
-pub use crate::compat::in_root::*;

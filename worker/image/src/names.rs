@@ -239,7 +239,7 @@ impl Store {
     }
 
     /// Removes a name and returns whether it existed. Blocks.
-    pub fn forget_name(&self, name: &str) -> Result<bool, ImageError> {
+    pub(crate) fn forget_name(&self, name: &str) -> Result<bool, ImageError> {
         let _guard = self.naming();
         let path = self.name_path(name);
         remove_file(&self.copy_path(&path))?;

@@ -145,8 +145,4 @@ impl Bundle {
         }
         Ok(())
     }
-
-    pub(crate) fn apparmor_profile(&self) -> Option<&str> {
-        self.spec.process().as_ref()?.apparmor_profile().as_deref()
-    }
 }

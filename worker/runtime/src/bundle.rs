@@ -20,8 +20,6 @@ pub use skep_shim::plan::{IdMap, IdRange};
 pub use user::User;
 
 use super::seccomp::policy;
-#[doc(hidden)]
-pub use crate::compat::in_bundle::*;
 use attachment::{attachment, mount};
 use oci_spec::runtime::{
     Capability, Linux, LinuxCapabilities, LinuxDeviceCgroup, LinuxSeccomp, Mount, PosixRlimit,

@@ -1,8 +1,6 @@
 //! Converts the mounts of an OCI bundle to steps of the launch plan. Pure, except that it checks whether a bind source
 //! is a directory.
 
-#[doc(hidden)]
-pub use crate::compat::in_mounts::*;
 use oci_spec::runtime::{LinuxDevice, LinuxDeviceType, Mount};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 use skep_shim::plan::Step;
@@ -41,13 +39,13 @@ const STRICTATIME: u64 = 0x20;
 const NODIRATIME: u64 = 0x80;
 
 /// A skep-specific mount option: the subpath of the bind source to mount.
-pub const SUBPATH_OPTION: &str = "x-skep.below=";
+pub(crate) const SUBPATH_OPTION: &str = "x-skep.below=";
 
 /// A skep-specific mount option: the bind source is a symbolic link, which is mounted instead of followed.
-pub const LINK_OPTION: &str = "x-skep.link";
+pub(crate) const LINK_OPTION: &str = "x-skep.link";
 
 /// The OCI mount option for an id-mapped mount with the ids of the container's user namespace.
-pub const IDMAP_OPTION: &str = "idmap";
+pub(crate) const IDMAP_OPTION: &str = "idmap";
 
 /// A skep-specific mount option: the files of a bind can be executed, even if their source is mounted `noexec`.
 pub const EXEC_OPTION: &str = "x-skep.exec";
@@ -280,7 +278,7 @@ fn parse(words: &[String]) -> Options {
 ///
 /// # Errors
 /// None in practice: all strings are constants.
-pub fn standard_devices() -> Result<Vec<Step>, MountError> {
+pub(crate) fn standard_devices() -> Result<Vec<Step>, MountError> {
     let nodes = [
         ("/dev/null", 1, 3),
         ("/dev/zero", 1, 5),
@@ -323,7 +321,7 @@ pub fn standard_devices() -> Result<Vec<Step>, MountError> {
 ///
 /// # Errors
 /// None in practice: all strings are constants.
-pub fn dockers_files() -> Result<[Step; 2], MountError> {
+pub(crate) fn dockers_files() -> Result<[Step; 2], MountError> {
     Ok([
         Step::Node {
             target: text("/.dockerenv")?,

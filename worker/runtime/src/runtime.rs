@@ -25,9 +25,9 @@ mod tests;
 pub use attach::Attached;
 pub use container::{Container, State};
 pub use ended::Ended;
+pub use error::PlanError;
 pub use error::RuntimeError;
 pub use held::Supervisor;
-pub use launch::PlanError;
 pub use pause::Pause;
 pub use process::{
     ExecPlan, Privileges, Process, ProcessControl, ProcessExit, Reader, Streams, TerminalSize,
@@ -39,8 +39,6 @@ use super::bundle::Bundle;
 use super::cgroup::Cgroups;
 use super::seccomp::{self, Filter};
 use super::shim::{Connection, Launcher, ShimError};
-#[doc(hidden)]
-pub use crate::compat::in_runtime::*;
 use exit_file::{find_exit, interrupted, lost, write_exit};
 use oci_spec::runtime::LinuxSeccomp;
 use parking_lot::Mutex;
@@ -244,7 +242,7 @@ impl Inner {
         let failed = |source| shim_error(&bundle.id, source);
         let own = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
         let files = self.cgroups.supervisor_files(&own);
-        let starting = self.launcher.spawn_for(&files, bundle.apparmor_profile());
+        let starting = self.launcher.spawn(&files);
         let starting = starting.map_err(failed)?;
 
         match (self.set_up(bundle, &paths, files), starting.wait()) {

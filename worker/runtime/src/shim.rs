@@ -12,7 +12,6 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags,
 };
 use rustix::process::{Pid, PidfdFlags, WaitId, WaitIdOptions};
-use skep_shim::plan::APPARMOR_VARIABLE;
 use skep_shim::protocol::{self, FrameError, LATER_REQUEST, LaterRequest, Reply, Request};
 use std::ffi::{CStr, CString};
 use std::fs::File;
@@ -107,28 +106,15 @@ impl Launcher {
         })
     }
 
-    /// Starts a supervisor and returns its PID and the non-blocking daemon end of its first connection. Blocks for
-    /// about half a millisecond.
-    ///
-    /// # Errors
-    /// [`ShimError::Spawn`].
-    pub fn spawn(&self) -> Result<(Pid, std::os::unix::net::UnixStream), ShimError> {
+    /// Starts a supervisor that joins the cgroups of these `files`, but does not wait for it. Blocks for about half a
+    /// millisecond.
+    pub(crate) fn spawn(&self, files: &[PathBuf]) -> Result<Starting, ShimError> {
         debug_assert!(self.program.as_raw_fd() >= MIN_SPAWN_FD);
-        self.try_spawn(&[NAME], None).map_err(ShimError::Spawn)
-    }
-
-    /// Like [`Self::spawn`] for a supervisor that joins the cgroups of these `files`, but does not wait for it. The programs
-    /// of its container run under the profile `apparmor`.
-    pub(crate) fn spawn_for(
-        &self,
-        files: &[PathBuf],
-        apparmor: Option<&str>,
-    ) -> Result<Starting, ShimError> {
         let last = files.last().map(|file| file.as_os_str().as_bytes());
         let cgroup = last.and_then(|file| file.strip_suffix(b"/cgroup.procs"));
         let cgroup = cgroup.and_then(|path| CString::new(path).ok());
         let args = Vec::from_iter([NAME].into_iter().chain(cgroup.as_deref()));
-        let (first, stream) = self.try_spawn(&args, apparmor).map_err(ShimError::Spawn)?;
+        let (first, stream) = self.try_spawn(&args).map_err(ShimError::Spawn)?;
         Ok(Starting {
             first,
             stream,
@@ -136,11 +122,7 @@ impl Launcher {
         })
     }
 
-    fn try_spawn(
-        &self,
-        args: &[&CStr],
-        apparmor: Option<&str>,
-    ) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
+    fn try_spawn(&self, args: &[&CStr]) -> io::Result<(Pid, std::os::unix::net::UnixStream)> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
         let theirs = rustix::io::fcntl_dupfd_cloexec(&theirs, MIN_SPAWN_FD)?;
         ours.set_nonblocking(true)?;
@@ -165,8 +147,7 @@ impl Launcher {
         )?;
         attributes.set_sigmask(&SigSet::empty())?;
         attributes.set_sigdefault(&SigSet::all())?;
-        let profile = apparmor.map(|name| CString::new(format!("{APPARMOR_VARIABLE}={name}")));
-        let env = Vec::from_iter(profile.transpose()?);
+        let env: [&CStr; 0] = [];
         let pid = posix_spawn(self.path.as_c_str(), &actions, &attributes, args, &env)?;
         let pid = Pid::from_raw(pid.as_raw()).ok_or(io::ErrorKind::InvalidData)?;
         Ok((pid, ours))
@@ -300,7 +281,7 @@ impl Connection {
     ///
     /// # Errors
     /// [`ShimError::Gone`], or [`ShimError::Refused`] if the request is too long.
-    pub async fn send_with(
+    pub(crate) async fn send_with(
         &mut self,
         request: &Request,
         descriptors: &[BorrowedFd<'_>],
@@ -384,7 +365,7 @@ fn frame(request: &impl serde::Serialize) -> Result<Vec<u8>, ShimError> {
 ///
 /// # Errors
 /// Fails on a socket error.
-pub async fn receive_descriptor(socket: UnixStream) -> io::Result<Option<OwnedFd>> {
+pub(crate) async fn receive_descriptor(socket: UnixStream) -> io::Result<Option<OwnedFd>> {
     next_descriptor(&socket).await
 }
 
@@ -425,7 +406,7 @@ async fn connect(socket: &Path) -> io::Result<UnixStream> {
 }
 
 /// Waits until a supervisor exits and reaps it if it is our child.
-pub async fn reap(pid: Pid) {
+pub(crate) async fn reap(pid: Pid) {
     // No such process: someone else has reaped it.
     let Ok(pidfd) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else {
         return;

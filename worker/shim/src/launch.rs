@@ -8,7 +8,7 @@ use crate::report::{self, Report};
 use crate::state_file;
 use crate::streams::Streams;
 use crate::users;
-use skep_shim::plan::{APPARMOR_VARIABLE, LaunchPlan};
+use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{Failure, StateRecord};
 use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
@@ -120,7 +120,7 @@ type Launched = Result<(i32, OwnedFd, UnixListener, ParentEnds, Log), Failure>;
 
 fn try_launch(plan: &LaunchPlan, base_mounts: Option<OwnedFd>) -> Result<Launched, SetupError> {
     let listener = listen(plan)?;
-    confine_children()?;
+    confine_children(plan)?;
     let log = Log::open(plan.log.as_ref()).map_err(|error| io("open the log file", &error))?;
     let cgroup = plan
         .groups
@@ -160,8 +160,8 @@ fn try_launch(plan: &LaunchPlan, base_mounts: Option<OwnedFd>) -> Result<Launche
 
 /// Sets the AppArmor profile for the next exec. The supervisor never execs, and every child inherits the setting. So it
 /// covers exec processes too, and is never written through a /proc that the container could have replaced.
-fn confine_children() -> Result<(), SetupError> {
-    let Ok(profile) = std::env::var(APPARMOR_VARIABLE) else {
+fn confine_children(plan: &LaunchPlan) -> Result<(), SetupError> {
+    let Some(profile) = &plan.apparmor else {
         return Ok(());
     };
     kernel::write_file(

@@ -6,6 +6,5 @@
 //!
 //! This library makes no system calls: the daemon links it, and only the `skep-shim` binary acts.
 
-mod compat;
 pub mod plan;
 pub mod protocol;

@@ -4,16 +4,11 @@
 //! daemon makes all decisions when it compiles the plan; the child, which must not allocate after clone, only executes
 //! it. A plan is read only by the supervisor embedded in the same daemon, so its format may change with [`VERSION`].
 
-#[doc(hidden)]
-pub use crate::compat::in_plan::*;
 use serde::{Deserialize, Serialize};
 use std::ffi::{CStr, CString};
 
 /// The format version of the plan. A supervisor rejects any other.
-pub const VERSION: u16 = 4;
-
-/// The supervisor's environment variable with the container's AppArmor profile, for which the released plan has no field.
-pub const APPARMOR_VARIABLE: &str = "SKEP_APPARMOR";
+pub const VERSION: u16 = 5;
 
 /// Maximum number of bind mounts with shared or slave propagation per container.
 pub const MAX_PROPAGATED_BINDS: usize = 32;
@@ -60,6 +55,8 @@ pub struct LaunchPlan {
     pub input: bool,
     /// The log for its output; `None` discards the output.
     pub log: Option<Log>,
+    /// The AppArmor profile of its programs; `None` leaves them that of the supervisor.
+    pub apparmor: Option<String>,
 }
 
 impl LaunchPlan {

@@ -4,8 +4,6 @@
 //! of every earlier release, so enum variants are only appended and a released variant never changes; the tests pin the
 //! bytes. A supervisor replies to an unknown request with [`Reply::Refused`] and continues.
 
-#[doc(hidden)]
-pub use crate::compat::in_protocol::*;
 use crate::plan::LaunchPlan;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use std::ffi::CString;

@@ -162,7 +162,7 @@ async fn a_refused_pull_uses_the_login_of_the_node() {
     let program = directory.path().join("helper");
     let helper = CredentialHelper::at(program.display().to_string(), Duration::from_secs(60));
     let helpers = [(registry.address.to_string(), helper)].into();
-    let registries = Registries::with_node_logins(RegistrySettings::default(), helpers);
+    let registries = Registries::new(RegistrySettings::default(), helpers);
 
     let error = registries
         .resolve(&image(&registry), None)

@@ -8,10 +8,13 @@ use super::*;
 /// Registries of which one has a mirror.
 fn mirrored(registry: &str, mirror: &str) -> Registries {
     let mirrors = BTreeMap::from([(registry.to_owned(), vec![format!("http://{mirror}")])]);
-    Registries::new(RegistrySettings {
-        mirrors,
-        ..RegistrySettings::default()
-    })
+    Registries::new(
+        RegistrySettings {
+            mirrors,
+            ..RegistrySettings::default()
+        },
+        Default::default(),
+    )
 }
 
 /// What of an image was asked for: its tag, and digests.

@@ -77,21 +77,14 @@ impl fmt::Debug for Registries {
 
 impl Default for Registries {
     fn default() -> Self {
-        Self::new(RegistrySettings::default())
+        Self::new(RegistrySettings::default(), BTreeMap::new())
     }
 }
 
 impl Registries {
-    /// Creates a client from `settings`. Does not connect yet.
-    pub fn new(settings: RegistrySettings) -> Self {
-        Self::with_node_logins(settings, BTreeMap::new())
-    }
-
-    /// Like [`Self::new`]. A pull that a registry refuses is repeated with the login from that registry's helper.
-    pub fn with_node_logins(
-        settings: RegistrySettings,
-        helpers: BTreeMap<String, CredentialHelper>,
-    ) -> Self {
+    /// Creates a client, which does not connect yet. A pull that a registry refuses is repeated with the login from that
+    /// registry's helper.
+    pub fn new(settings: RegistrySettings, helpers: BTreeMap<String, CredentialHelper>) -> Self {
         // The HTTP client uses the process-wide crypto provider and panics if none is installed.
         skep_proto::channel::install_provider();
         Self {

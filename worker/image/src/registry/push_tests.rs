@@ -104,14 +104,17 @@ impl Rig {
             .unwrap();
         // A mirror takes no part in a push.
         let mirror = Fake::start(|_| FakeResponse::new(200, "")).await;
-        let registries = Registries::new(RegistrySettings {
-            mirrors: [(
-                target.registry.clone(),
-                vec![format!("http://{}", mirror.address)],
-            )]
-            .into(),
-            ..RegistrySettings::default()
-        });
+        let registries = Registries::new(
+            RegistrySettings {
+                mirrors: [(
+                    target.registry.clone(),
+                    vec![format!("http://{}", mirror.address)],
+                )]
+                .into(),
+                ..RegistrySettings::default()
+            },
+            Default::default(),
+        );
         let pushed = registries
             .push(&outgoing, &target, Some(&login()), &progress)
             .await;

@@ -17,8 +17,6 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{Child, Command, ExitCode, Stdio};
 
-#[doc(hidden)]
-pub use crate::compat::in_unpack::*;
 use serde::{Deserialize, Serialize};
 
 /// The hidden first argument that makes the binary run as the unpacking child.
@@ -196,7 +194,7 @@ impl Unpacking {
     }
 
     /// Starts to unpack a complete file.
-    pub fn start_file(
+    pub(crate) fn start_file(
         target: &Path,
         kind: Kind,
         limits: Limits,

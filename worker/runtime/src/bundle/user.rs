@@ -42,7 +42,7 @@ pub enum UserError {
 impl User {
     /// Converts to the OCI type.
     #[must_use]
-    pub fn to_oci(&self) -> oci_spec::runtime::User {
+    pub(crate) fn to_oci(&self) -> oci_spec::runtime::User {
         let mut user = oci_spec::runtime::User::default();
         user.set_uid(self.uid).set_gid(self.gid);
         user.set_additional_gids((!self.groups.is_empty()).then(|| self.groups.clone()));

@@ -1,8 +1,12 @@
 //! Detects where cgroups are mounted on this machine. Only reads; never mounts.
 
-use super::CgroupError;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+
+use procfs_core::process::MountInfo;
+
+use super::CgroupError;
+use crate::procfs;
 
 /// The mount point of each controller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,15 +36,12 @@ impl Hierarchies {
     /// # Errors
     /// Returns [`CgroupError::None`] if no cgroup is mounted. Also fails if the mounts cannot be read.
     pub fn detect() -> Result<Self, CgroupError> {
-        let read = |path: &Path| {
-            std::fs::read_to_string(path).map_err(|source| CgroupError::Read {
-                path: path.to_owned(),
-                source,
-            })
-        };
-        let mut found = Self::parse(&read(Path::new("/proc/self/mountinfo"))?);
+        let failed = |path: PathBuf| |source| CgroupError::Read { path, source };
+        let mounts = procfs::mounts().map_err(failed("/proc/self/mountinfo".into()))?;
+        let mut found = Self::of_mounts(&mounts);
         if let Some(unified) = &found.unified {
-            let controllers = read(&unified.join("cgroup.controllers"))?;
+            let path = unified.join("cgroup.controllers");
+            let controllers = std::fs::read_to_string(&path).map_err(failed(path))?;
             found.unified_controllers = controllers.split_whitespace().map(str::to_owned).collect();
         }
         if found.unified.is_none() && found.legacy.is_empty() {
@@ -49,31 +50,28 @@ impl Hierarchies {
         Ok(found)
     }
 
-    /// Parses a `mountinfo` file, which does not list the controllers of the v2 tree.
-    #[must_use]
-    pub fn parse(mountinfo: &str) -> Self {
+    /// Finds the hierarchies among mounts, which do not list the controllers of the v2 tree.
+    pub(super) fn of_mounts(mounts: &[MountInfo]) -> Self {
         let mut found = Self::default();
-        for line in mountinfo.lines() {
-            let Some((mount, system)) = line.split_once(" - ") else {
-                continue;
-            };
-            let Some(point) = mount.split(' ').nth(4).map(PathBuf::from) else {
-                continue;
-            };
-            let mut system = system.split(' ');
-            match (system.next(), system.nth(1)) {
-                (Some("cgroup2"), _) => {
-                    found.unified.get_or_insert(point);
+        for mount in mounts {
+            let point = || mount.mount_point.clone();
+            match mount.fs_type.as_str() {
+                "cgroup2" => {
+                    found.unified.get_or_insert_with(point);
                 }
-                (Some("cgroup"), Some(options)) => {
-                    let controllers = options
-                        .split(',')
-                        .filter(|word| KNOWN.contains(word) || *word == "name=systemd");
+                "cgroup" => {
+                    let options = mount.super_options.iter();
+                    let controllers = options.filter_map(|(option, value)| {
+                        match (option.as_str(), value.as_deref()) {
+                            ("name", Some("systemd")) => Some("name=systemd"),
+                            (option, _) => KNOWN.contains(&option).then_some(option),
+                        }
+                    });
                     for controller in controllers {
                         found
                             .legacy
                             .entry(controller.to_owned())
-                            .or_insert_with(|| point.clone());
+                            .or_insert_with(point);
                     }
                 }
                 _ => {}

@@ -40,7 +40,7 @@ pub const WRITE: u32 = 4;
 impl DeviceRule {
     /// Converts a rule from an OCI bundle.
     #[must_use]
-    pub fn from_oci(rule: &LinuxDeviceCgroup) -> Self {
+    pub(crate) fn from_oci(rule: &LinuxDeviceCgroup) -> Self {
         let kind = match rule.typ() {
             Some(LinuxDeviceType::B) => Kind::Block,
             Some(LinuxDeviceType::C | LinuxDeviceType::U) => Kind::Character,

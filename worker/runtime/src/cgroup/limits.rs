@@ -90,7 +90,7 @@ impl From<&LinuxResources> for Limits {
 impl Limits {
     /// True if a cpuset is requested.
     #[must_use]
-    pub fn wants_cpuset(&self) -> bool {
+    pub(crate) fn wants_cpuset(&self) -> bool {
         self.cpus.is_some() || self.mems.is_some()
     }
 

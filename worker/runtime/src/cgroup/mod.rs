@@ -147,7 +147,7 @@ impl Cgroups {
     /// Returns the files into which a supervisor writes `0` to leave the daemon's cgroups. Includes only hierarchies
     /// where the daemon is in a cgroup that a service manager could kill as a whole.
     #[must_use]
-    pub fn supervisor_files(&self, own: &str) -> Vec<PathBuf> {
+    pub(crate) fn supervisor_files(&self, own: &str) -> Vec<PathBuf> {
         let elsewhere = |controller: &str| {
             own.lines()
                 .filter_map(|line| line.split_once(':')?.1.split_once(':'))
@@ -170,7 +170,7 @@ impl Cgroups {
 
     /// Returns the v1 hierarchies that a container may see, as directory name and controllers; empty with v2.
     #[must_use]
-    pub fn visible(&self) -> Vec<(String, Vec<String>)> {
+    pub(crate) fn visible(&self) -> Vec<(String, Vec<String>)> {
         let mut by_path = std::collections::BTreeMap::<&Path, Vec<String>>::new();
         for &name in V1_CONTROLLERS {
             if let Some(path) = self.hierarchies.legacy.get(name) {

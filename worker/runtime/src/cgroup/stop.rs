@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Cgroups, Group, kernel};
+use crate::procfs;
 
 /// From one look whether it has ended to the next.
 const POLL: Duration = Duration::from_millis(50);
@@ -35,16 +36,13 @@ impl Group {
     fn first_process(&self) -> Option<i32> {
         let all = self.processes();
         let inits = all.iter().filter_map(|pid| {
-            let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-            let ids = status.lines().find_map(|it| it.strip_prefix("NSpid:"))?;
-            let ids: Vec<&str> = ids.split_whitespace().collect();
-            (*pid > 1 && ids.last() == Some(&"1")).then_some((ids.len(), *pid))
+            let ids = procfs::status(*pid)?.nspid?;
+            (*pid > 1 && ids.last() == Some(&1)).then_some((ids.len(), *pid))
         });
-        let starts = all.iter().filter_map(|pid| {
-            let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            let started = stat.rsplit_once(')')?.1.split_whitespace().nth(19)?;
-            Some((started.parse::<usize>().ok()?, *pid))
-        });
-        inits.min().or_else(|| starts.min()).map(|(_, pid)| pid)
+        let starts = all
+            .iter()
+            .filter_map(|pid| Some((procfs::stat(*pid)?.starttime, *pid)));
+        let init = inits.min().map(|(_, pid)| pid);
+        init.or_else(|| starts.min().map(|(_, pid)| pid))
     }
 }

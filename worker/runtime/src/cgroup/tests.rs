@@ -2,6 +2,7 @@
 
 use super::devices::{MKNOD, READ, WRITE};
 use super::*;
+use procfs_core::process::MountInfo;
 use std::process::Command;
 
 const HYBRID: &str = "\
@@ -12,23 +13,30 @@ const HYBRID: &str = "\
 34 30 0:30 / /sys/fs/cgroup/memory rw shared:13 - cgroup cgroup rw,memory
 ";
 
+fn hierarchies(mountinfo: &str) -> Hierarchies {
+    let mounts = mountinfo
+        .lines()
+        .map(|line| MountInfo::from_line(line).unwrap());
+    Hierarchies::of_mounts(&Vec::from_iter(mounts))
+}
+
 #[test]
 fn layouts_are_distinguished() {
-    let hybrid = Hierarchies::parse(HYBRID);
+    let hybrid = hierarchies(HYBRID);
     assert_eq!(hybrid.layout(), Layout::Hybrid);
     assert_eq!(
         hybrid.legacy["cpuacct"],
         Path::new("/sys/fs/cgroup/cpu,cpuacct")
     );
     assert!(hybrid.legacy.contains_key("name=systemd"));
-    let unified = Hierarchies::parse("25 1 0:1 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n");
+    let unified = hierarchies("25 1 0:1 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n");
     assert_eq!(unified.layout(), Layout::Unified);
     let without: String = HYBRID
         .lines()
         .filter(|line| !line.contains("cgroup2"))
         .collect::<Vec<_>>()
         .join("\n");
-    assert_eq!(Hierarchies::parse(&without).layout(), Layout::Legacy);
+    assert_eq!(hierarchies(&without).layout(), Layout::Legacy);
 }
 
 /// A version 2 tree of plain files.
@@ -152,7 +160,7 @@ fn a_limit_without_its_controller_is_refused() {
 #[test]
 fn supervisors_leave_only_cgroups_that_would_kill_them() {
     let groups = Cgroups {
-        hierarchies: Hierarchies::parse(HYBRID),
+        hierarchies: hierarchies(HYBRID),
         parent: "skep".into(),
     };
     let files = groups.supervisor_files("4:memory:/\n1:name=systemd:/system.slice/skep\n0::/x\n");
@@ -345,7 +353,7 @@ async fn a_supervisor_starts_in_its_cgroup_or_is_left_to_move_there() {
     let cgroup = unified.join(&real.parent).join(SUPERVISORS);
     let procs = cgroup.join("cgroup.procs");
     for was_killed in [false, true] {
-        let starting = launcher.spawn_for(std::slice::from_ref(&procs), None);
+        let starting = launcher.spawn(std::slice::from_ref(&procs));
         let started = starting.unwrap().wait().unwrap();
         let (pid, connection) = (started.pid, started.stream);
         let members = std::fs::read_to_string(&procs).unwrap();

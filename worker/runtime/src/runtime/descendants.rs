@@ -4,6 +4,8 @@
 //! process is killed while its parent is still there to reap it.
 
 use crate::cgroup::Group;
+use crate::procfs::stat;
+use procfs_core::process::Stat;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,15 +15,6 @@ const MAX_ROUNDS: usize = 40;
 /// Time for parents to reap between two rounds.
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// What /proc says of a process.
-#[derive(Clone, Copy)]
-struct Stat {
-    parent: i32,
-    group: i32,
-    /// Tells it from a later process with the same id.
-    started: u64,
-}
-
 /// Kills the processes of `cgroup` that descend from `root` or are in its process group, and waits briefly until they are
 /// reaped.
 pub(super) async fn kill(cgroup: &Group, root: i32) {
@@ -30,7 +23,7 @@ pub(super) async fn kill(cgroup: &Group, root: i32) {
         let (cgroup, is_last) = (cgroup.clone(), round == MAX_ROUNDS);
         let round = tokio::task::spawn_blocking(move || {
             let found = find(&cgroup, root, &found);
-            let parents: BTreeSet<i32> = found.values().map(|it| it.parent).collect();
+            let parents: BTreeSet<i32> = found.values().map(|it| it.ppid).collect();
             let due = found
                 .iter()
                 .filter(|(pid, _)| is_last || !parents.contains(pid));
@@ -54,8 +47,10 @@ fn find(cgroup: &Group, root: i32, before: &BTreeMap<i32, Stat>) -> BTreeMap<i32
     let mut found = BTreeMap::new();
     loop {
         let belongs = |pid: &i32, it: &mut Stat| {
-            let is_known = before.get(pid).is_some_and(|old| old.started == it.started);
-            is_known || it.group == root || it.parent == root || found.contains_key(&it.parent)
+            let is_known = before
+                .get(pid)
+                .is_some_and(|old| old.starttime == it.starttime);
+            is_known || it.pgrp == root || it.ppid == root || found.contains_key(&it.ppid)
         };
         let more: Vec<(i32, Stat)> = others.extract_if(.., belongs).collect();
         if more.is_empty() {
@@ -65,22 +60,10 @@ fn find(cgroup: &Group, root: i32, before: &BTreeMap<i32, Stat>) -> BTreeMap<i32
     }
 }
 
-fn stat(pid: i32) -> Option<Stat> {
-    let text = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
-    // The command name in parentheses may hold any bytes. Field 3 of proc_pid_stat(5) follows it.
-    let rest = text.rsplit(|byte| *byte == b')').next()?;
-    let fields: Vec<&str> = std::str::from_utf8(rest).ok()?.split_whitespace().collect();
-    let field = |number: usize| fields.get(number - 3);
-    Some(Stat {
-        parent: field(4)?.parse().ok()?,
-        group: field(5)?.parse().ok()?,
-        started: field(22)?.parse().ok()?,
-    })
-}
-
 fn kill_one(pid: i32, expected: &Stat) {
     let pidfd = Pid::from_raw(pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
-    let is_same = || stat(pid).is_some_and(|now| now.started == expected.started);
+    // The start time tells it from a later process with the same id.
+    let is_same = || stat(pid).is_some_and(|now| now.starttime == expected.starttime);
     if let Some(pidfd) = pidfd.filter(|_| is_same()) {
         // It may have exited by itself.
         let _ = pidfd_send_signal(pidfd, Signal::KILL);

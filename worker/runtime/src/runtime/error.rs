@@ -1,12 +1,43 @@
 //! Container runtime errors.
 
-use super::launch::PlanError;
 use crate::cgroup::CgroupError;
+use crate::mounts::MountError;
+use crate::seccomp::SeccompError;
 use crate::shim::ShimError;
 use skep_shim::protocol::Failure;
 use std::io;
 use std::time::Duration;
 use thiserror::Error;
+
+/// Why a container cannot be created from a bundle.
+#[derive(Debug, thiserror::Error)]
+pub enum PlanError {
+    /// A required part is missing.
+    #[error("the bundle has no {0}")]
+    Missing(&'static str),
+    /// The bundle uses an unsupported feature.
+    #[error("the bundle requires {0}, which this runtime does not support")]
+    Unsupported(String),
+    /// A sysctl that is not namespaced to the container.
+    #[error("the kernel parameter {0:?} does not belong to a namespace of the container")]
+    Sysctl(String),
+    /// An id lies outside the container's user namespace.
+    #[error(
+        "id {id} is not in the container's user namespace, which has {count} ids; use a lower one, or --userns host"
+    )]
+    Unmapped {
+        /// The user or group id.
+        id: u32,
+        /// The size of the namespace.
+        count: u32,
+    },
+    /// A mount is invalid.
+    #[error(transparent)]
+    Mount(#[from] MountError),
+    /// The seccomp policy is invalid.
+    #[error(transparent)]
+    Seccomp(#[from] SeccompError),
+}
 
 /// A failed container operation.
 #[derive(Debug, Error)]

@@ -4,13 +4,13 @@
 //! inspects the host only where the bundle refers to it.
 
 use super::RuntimeError;
+use super::error::PlanError;
 use super::namespaces::{self, joined};
 use super::paths::ContainerPaths;
 use crate::bundle::{Bundle, RootSource};
 use crate::cgroup::{Group, Limits};
 use crate::mounts;
-use crate::mounts::{MountError, text};
-use crate::seccomp;
+use crate::mounts::text;
 use crate::seccomp::Filter;
 use oci_spec::runtime::{Capability, Linux, LinuxNamespaceType, PosixRlimitType, Process, Spec};
 use skep_proto::validate;
@@ -19,36 +19,6 @@ use skep_shim::plan::{
 };
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
-
-/// Why a container cannot be created from a bundle.
-#[derive(Debug, thiserror::Error)]
-pub enum PlanError {
-    /// A required part is missing.
-    #[error("the bundle has no {0}")]
-    Missing(&'static str),
-    /// The bundle uses an unsupported feature.
-    #[error("the bundle requires {0}, which this runtime does not support")]
-    Unsupported(String),
-    /// A sysctl that is not namespaced to the container.
-    #[error("the kernel parameter {0:?} does not belong to a namespace of the container")]
-    Sysctl(String),
-    /// An id lies outside the container's user namespace.
-    #[error(
-        "id {id} is not in the container's user namespace, which has {count} ids; use a lower one, or --userns host"
-    )]
-    Unmapped {
-        /// The user or group id.
-        id: u32,
-        /// The size of the namespace.
-        count: u32,
-    },
-    /// A mount is invalid.
-    #[error(transparent)]
-    Mount(#[from] MountError),
-    /// The seccomp policy is invalid.
-    #[error(transparent)]
-    Seccomp(#[from] seccomp::SeccompError),
-}
 
 /// The inputs of a plan other than the bundle.
 pub struct PlanInputs<'s> {
@@ -107,6 +77,7 @@ fn build(bundle: &Bundle, around: PlanInputs<'_>) -> Result<LaunchPlan, PlanErro
     Ok(LaunchPlan {
         version: VERSION,
         id: bundle.id.clone(),
+        apparmor: process.apparmor_profile().clone(),
         notes: StatePaths {
             socket: path(&place.socket()),
             created: path(&place.created()),

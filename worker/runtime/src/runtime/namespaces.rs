@@ -5,7 +5,7 @@ use std::ffi::CString;
 use oci_spec::runtime::{Linux, LinuxIdMapping, LinuxNamespaceType, User};
 use skep_shim::plan::{IdMap, IdRange, Step, Users};
 
-use super::launch::PlanError;
+use super::error::PlanError;
 use crate::bundle::{PING_GROUPS, RootSource};
 use crate::mounts::text;
 

@@ -108,7 +108,7 @@ const ENOSYS: u32 = 38;
 
 /// Returns the policy for a container with these capabilities.
 #[must_use]
-pub fn default_policy(capabilities: &HashSet<Capability>) -> LinuxSeccomp {
+pub(crate) fn default_policy(capabilities: &HashSet<Capability>) -> LinuxSeccomp {
     let has = |wanted: &[Capability]| wanted.iter().any(|one| capabilities.contains(one));
     let mut rules = vec![
         // Includes socketcall, which old 32-bit programs use to create sockets; a filter cannot inspect its arguments.

@@ -8,6 +8,7 @@ use super::decide::{Consumer, Sample};
 use crate::cgroup::marks::Mark;
 use crate::cgroup::settings::read;
 use crate::cgroup::{BUILDS, Cgroups, Group, nested};
+use crate::procfs;
 
 fn proc(file: &str) -> String {
     read(Path::new("/proc"), file)
@@ -17,17 +18,16 @@ fn proc(file: &str) -> String {
 fn number(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find(|line| {
         line.strip_prefix(name)
-            .is_some_and(|rest| rest.starts_with([' ', ':']))
+            .is_some_and(|rest| rest.starts_with(' '))
     })?;
     line.rsplit([' ', '=']).find_map(|word| word.parse().ok())
 }
 
 /// Returns `None` if the machine has no memory controller.
 pub(super) fn sample(cgroups: &Cgroups, at: Duration) -> Option<Sample> {
-    let meminfo = proc("meminfo");
-    let bytes = |name| Some(number(&meminfo, name)? * 1024);
-    let mut capacity = bytes("MemTotal")?;
-    let mut available = bytes("MemAvailable")? + zfs_cache();
+    let memory = procfs::memory()?;
+    let mut capacity = memory.mem_total;
+    let mut available = memory.mem_available? + zfs_cache();
 
     // A node in a container or in a lab has the limit of its root cgroup.
     let root = Cgroups {
@@ -51,7 +51,7 @@ pub(super) fn sample(cgroups: &Cgroups, at: Duration) -> Option<Sample> {
         used: resident + swapped,
         available: available.min(below_limit),
         is_machine_scarcer: available < below_limit,
-        free_swap: bytes("SwapFree").unwrap_or(0),
+        free_swap: memory.swap_free,
         stalled: Duration::from_micros(number(&proc("pressure/memory"), "full").unwrap_or(0)),
     })
 }
