@@ -12,6 +12,7 @@ use rustls::sign::CertifiedKey;
 use skep_proto::channel::BACKDATED;
 use skep_proto::file::Content;
 use skep_proto::route::DEFAULT_CERTIFICATE;
+use skep_proto::text::decode_lossy;
 use skep_proto::time::WallTime;
 use x509_parser::extensions::GeneralName;
 
@@ -24,11 +25,13 @@ const MAX_PEM_BYTES: usize = 64 << 10;
 const NO_CERTIFICATE: &str = "there is no certificate in PEM";
 const NO_KEY: &str = "there is no unencrypted private key in PEM";
 
-/// Puts each marker on a line of its own. Joined files may lack a final newline, or start with a byte-order mark, and a
-/// parser skips a block whose marker does not start its line.
+/// Puts each marker on a line of its own, because a parser skips a block whose marker does not start its line. Files that
+/// a user has joined may lack a final newline, and each may bring its byte-order mark.
 pub(crate) fn normalized(pem: &[u8]) -> String {
-    let text = String::from_utf8_lossy(pem).replace('\u{feff}', "");
-    let text = text.replace("-----BEGIN ", "\n-----BEGIN ");
+    let (text, _) = decode_lossy(pem);
+    let text = text
+        .replace('\u{feff}', "")
+        .replace("-----BEGIN ", "\n-----BEGIN ");
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     lines.flat_map(|line| [line, "\n"]).collect()
 }
@@ -40,7 +43,7 @@ pub(crate) fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, S
     let blocks = CertificateDer::pem_slice_iter(text.as_bytes());
     let chain = Vec::from_iter(blocks.map_while(Result::ok).take_while(is_valid));
 
-    // Each has two markers, of which a damaged one may have lost one. UTF-16 hides them from the parser.
+    // Each has two markers, of which a damaged one may have lost one. A part in UTF-16 hides them from the parser.
     let markers = text.replace('\0', "").matches("CERTIFICATE-----").count();
     if markers == 0 {
         return Err(NO_CERTIFICATE.to_owned());
@@ -80,7 +83,7 @@ pub(crate) fn names(pem: &[u8]) -> Vec<String> {
 
 /// Decodes the key for external account binding. CAs hand it out in base64url, and some with padding.
 pub(crate) fn account_key(file: &[u8]) -> Result<Vec<u8>, String> {
-    let text = String::from_utf8_lossy(file).replace('\u{feff}', "");
+    let (text, _) = decode_lossy(file);
     let text: String = text.split_whitespace().collect();
     let text = text
         .trim_end_matches('=')
@@ -184,6 +187,7 @@ mod tests {
                 "{text:?}"
             );
         }
+        assert_eq!(account_key(b"\xff\xfe-\0_\x008\0"), Ok(vec![0xfb, 0xff]));
         for text in ["", "key: -_8", "-\0_\0"] {
             assert!(account_key(text.as_bytes()).is_err(), "{text:?}");
         }

@@ -32,9 +32,10 @@ impl RouteCalls {
                     let (_, content) = state
                         .secret_named(name)
                         .ok_or_else(|| format!("the secret {name} does not exist"))?;
-                    parts.push(content.bytes());
+                    // Each secret has its own encoding.
+                    parts.push(pem::normalized(content.bytes()));
                 }
-                check(Content::new(parts.join(&b'\n')))
+                check(Content::new(parts.concat().into()))
                     .map_err(|why| format!("secret {chain}: {why}"))?
             }
             _ => check(pem::sign(&self.root().await?, host).map_err(|error| error.to_string())?)?,
