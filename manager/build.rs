@@ -13,8 +13,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .build_client(false)
         .build_server(false)
         .btree_map(".")
-        .extern_path(".skep.v1", "::skep_proto::wire::v1")
-        .extern_path(".skep.v2", "::skep_proto::wire::v2")
+        .extern_path(".skep.v1", "::skep_proto::wire")
+        .extern_path(".skep.v2", "::skep_proto::wire")
         .bytes(".skep.consensus")
         .boxed(".skep.store.Record.content.object")
         .compile_fds(descriptors)?;

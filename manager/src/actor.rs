@@ -5,8 +5,6 @@
 
 use std::future::Future;
 
-#[doc(hidden)]
-pub use crate::compat::in_actor::*;
 use tonic::codegen::http::HeaderMap;
 
 /// The metadata key of the actor, whose value is `user@host` or `token:NAME@ADDRESS`.

@@ -22,7 +22,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::Schedule;
 use skep_proto::time::WallTime;
 
@@ -30,6 +29,7 @@ use crate::decision::{
     BackupCall, BackupOutput, Call, CallId, Decisions, ErrorKind, Observations, Output, Progress,
     entry_with_operations,
 };
+use crate::plan::level;
 use crate::state::State;
 use crate::state::backups::{Edit, Maintenance, Phase, Timer};
 
@@ -84,9 +84,6 @@ pub(crate) fn decide(
     may_scan: bool,
     decisions: &mut Decisions,
 ) {
-    if !state.supports(ClusterFeature::Backups) {
-        return;
-    }
     restores::decide(state, observed, decisions);
     let saves = runs::decide(state, observed, may_scan, decisions);
     proof::decide(state, observed, decisions);
@@ -271,12 +268,5 @@ fn unavailable(state: &State, id: NodeId) -> Option<String> {
     if state.is_down(id) {
         return Some(format!("node {host} is down"));
     }
-    (node.description.level < ClusterFeature::Backups.level())
-        .then(|| format!("node {host} runs an older release; upgrade it"))
-}
-
-/// Returns why a node cannot be given a request with the fields of feature level 9, which it would ignore.
-fn too_old(state: &State, id: NodeId) -> Option<String> {
-    (state.node(id)?.description.level < ClusterFeature::ProvenBackups.level())
-        .then(|| format!("node {} runs an older release; upgrade it", state.host(id)))
+    level::outdated_reason(node)
 }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
+use skep_proto::ids::{ClusterId, NodeId, ServiceId, TaskId};
 use skep_proto::login::Logins;
 use skep_proto::node::{
     Availability, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
@@ -13,6 +14,29 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
+
+/// A cluster at a feature level, without a usable root CA.
+pub fn cluster(feature_level: u32) -> Cluster {
+    Cluster {
+        id: ClusterId::new(1),
+        version: 0,
+        created: WallTime::default(),
+        spec: ClusterSpec::default(),
+        authority: Authority {
+            certificate: Vec::new(),
+            key: Vec::new(),
+        },
+        tokens: JoinSecrets {
+            worker: [1; 16],
+            manager: [2; 16],
+        },
+        feature_level,
+        incarnation: 1,
+        unlock: None,
+        rotation: None,
+        volume_moves: Vec::new(),
+    }
+}
 
 /// A worker that is up.
 pub fn node(id: NodeId) -> Node {

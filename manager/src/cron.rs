@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::{JobOptions, Overlap, Schedule};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
@@ -55,12 +54,6 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
 
 /// Returns the changes to records that are due, or as many as fit in one entry.
 pub fn advance(state: &State, now: (ClusterTime, WallTime)) -> Vec<Operation> {
-    if state
-        .cluster()
-        .is_none_or(|it| it.feature_level < ClusterFeature::ScheduledJobs.level())
-    {
-        return Vec::new();
-    }
     let changed = state.jobs_to_examine(now.1).into_iter().filter_map(|id| {
         let mut edit = JobEdit::of(state, state.service(id)?, now).ok()?;
         edit.follow_schedule();

@@ -15,12 +15,12 @@ use skep_proto::ids::NodeId;
 use skep_proto::image::Digest;
 use skep_proto::time::{ClusterTime, WallTime};
 
+use crate::plan::Voters;
 use crate::plan::encryption::EncryptionReports;
 use crate::plan::probes::ProbeReports;
 use crate::plan::routes::ProxyReports;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
-use crate::raft_store::Voters;
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{

@@ -6,15 +6,14 @@ use std::time::Duration;
 
 use skep_proto::drill::{Drill, DrillKind, Fill, START_DELAY};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
+use crate::plan::Voters;
 use crate::plan::deallocate::waited_for;
 use crate::plan::stop::Conditions;
 use crate::plan::{Liveness, cluster_ports, fence, node_loss, service_summary, stateful, volumes};
-use crate::raft_store::Voters;
 use crate::state::State;
 
 mod guards;
@@ -71,15 +70,6 @@ impl Variant {
             Self::Plain => kind,
             Self::Reboot => DrillKind::RestartDaemon,
             Self::Pause => DrillKind::Task,
-        }
-    }
-
-    /// What the managers and the node must support.
-    pub(crate) fn feature(self) -> Option<ClusterFeature> {
-        match self {
-            Self::Plain => None,
-            Self::Reboot => Some(ClusterFeature::RebootDrills),
-            Self::Pause => Some(ClusterFeature::PauseDrills),
         }
     }
 

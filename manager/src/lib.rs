@@ -14,13 +14,13 @@ mod backups;
 #[cfg(test)]
 mod builders;
 pub mod ca;
-mod compat;
 mod cron;
 mod decision;
 pub mod dispatch;
 mod drills;
 mod images;
 pub mod leader;
+mod leader_state;
 mod maintenance;
 mod manager;
 mod memo;
@@ -42,12 +42,9 @@ mod stacks;
 pub mod state;
 pub mod streams;
 #[cfg(feature = "testing")]
-#[doc(hidden)]
 pub mod testing;
 mod volumes;
 
-#[doc(hidden)]
-pub use crate::compat::in_root::*;
 pub use manager::{
     Bootstrap, Config, Manager, ManagerStats, ProblemLabels, StartError, UserService,
 };

@@ -10,7 +10,6 @@ use skep_proto::channel::{self, Credentials, Identity};
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::Image;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{ManagerStatus, Node, Role};
 use skep_proto::unlock::Autolock;
 use skep_proto::wire::ca_server::CaServer;
@@ -29,12 +28,13 @@ use crate::api::{self, Control, Forward, SharedResolver};
 use crate::ca::{
     CaService, JoinLimiter, MAX_JOIN_REQUEST_BYTES, SelfRenewalError, renew_own_certificate,
 };
+use crate::dispatch::Dispatch;
 use crate::dispatch::relay::{RelayToLeader, Relayed};
-use crate::dispatch::{Dispatch, Notifier, reports};
 use crate::leader::connect_back::Reachability;
 use crate::leader::lost_quorum::Announcer;
 use crate::leader::monitor::ProblemMonitor;
-use crate::leader::{self, LeaderState, LiveState};
+use crate::leader::notify::Notifier;
+use crate::leader::{self, LeaderState, LiveState, reports};
 use crate::peers::Peers;
 use crate::problems::kind;
 use crate::raft::{
@@ -43,9 +43,9 @@ use crate::raft::{
 };
 use crate::raft_store::RaftStore;
 use crate::recovery::Backup;
-use crate::remote::RemoteAuth;
+use crate::remote::{CertificateAuth, RemoteAuth};
 use crate::state::{Change, Entry, Severity, State, VolumeOperation};
-use crate::streams::{NodeChannels, Relay};
+use crate::streams::{Names, NodeChannels, Relay};
 
 /// Timeout for the first election. A single manager elects itself in milliseconds, but a stalling disk can delay that.
 const FIRST_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,7 +119,7 @@ pub enum StartError {
 
 /// A running manager. Dropping it without [`Manager::stop`] leaves its tasks running until the process exits.
 pub struct Manager {
-    pub(crate) store: RaftStore,
+    store: RaftStore,
     consensus: Consensus<State>,
     control: Control,
     dispatch: Dispatch,
@@ -127,7 +127,7 @@ pub struct Manager {
     relay: Relay,
     peers: Peers,
     leader_state: watch::Receiver<LeaderState>,
-    pub(crate) stop: CancellationToken,
+    stop: CancellationToken,
     parts: JoinSet<()>,
     node: NodeId,
     live: LiveState,
@@ -180,13 +180,7 @@ impl Manager {
     }
 
     async fn open(config: Config) -> Result<Self, StartError> {
-        let mut settings = raft::Config::new(&config.directory);
-        settings.election_timeout = config.election_timeout;
-        settings.id = Some(config.raft.0);
-        settings.vault = Some(config.vault.clone());
-        let connector = connector(config.identity.clone(), config.home);
-        let transport = Arc::new(GrpcTransport::new(connector));
-        let consensus = Consensus::<State>::open(settings, transport).await?;
+        let consensus = open_consensus(&config).await?;
         let store = RaftStore::new(consensus.clone());
         let stop = CancellationToken::new();
         let live = LiveState::default();
@@ -196,6 +190,7 @@ impl Manager {
         let changed = Notifier::default();
         let relay = Relay::new(store.clone(), config.identity.clone());
         let scope = leader::Scope {
+            node: config.node,
             store: store.clone(),
             consensus: consensus.clone(),
             live: live.clone(),
@@ -264,9 +259,6 @@ impl Manager {
             raft,
             address: bootstrap.address,
         });
-        let records_volumes =
-            bootstrap.cluster.feature_level >= ClusterFeature::VolumeOwnership.level();
-        let operation = records_volumes.then_some(VolumeOperation::Enable(None).into());
         let mut changes = vec![
             Change::PutCluster(Arc::new(bootstrap.cluster)),
             Change::PutNode(Arc::new(Node {
@@ -286,7 +278,7 @@ impl Manager {
             ..Entry::default()
         };
         self.store
-            .propose_with(entry, Vec::from_iter(operation))
+            .propose_with(entry, vec![VolumeOperation::Enable(None).into()])
             .await?;
         Ok(())
     }
@@ -481,6 +473,23 @@ impl Manager {
     }
 }
 
+impl Names {
+    /// Uses the state of `manager`.
+    pub fn new(manager: &Manager) -> Self {
+        Self(manager.store.clone())
+    }
+}
+
+impl CertificateAuth {
+    /// Uses the tokens and the root CA of `manager`.
+    pub fn new(manager: &Manager) -> Self {
+        Self {
+            store: manager.store.clone(),
+            stop: manager.stop.clone(),
+        }
+    }
+}
+
 /// Applies the cluster's autolock setting to this manager's keys whenever it changes.
 async fn keep_locked(store: RaftStore, vault: Vault) {
     let mut watch = store.watch();
@@ -506,6 +515,15 @@ async fn keep_locked(store: RaftStore, vault: Vault) {
             return;
         }
     }
+}
+
+async fn open_consensus(config: &Config) -> Result<Consensus<State>, OpenError> {
+    let mut settings = raft::Config::new(&config.directory);
+    settings.election_timeout = config.election_timeout;
+    settings.id = Some(config.raft.0);
+    settings.vault = Some(config.vault.clone());
+    let connector = connector(config.identity.clone(), config.home);
+    Consensus::open(settings, Arc::new(GrpcTransport::new(connector))).await
 }
 
 /// Returns the function that creates Raft's channels to other managers.

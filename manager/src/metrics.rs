@@ -5,8 +5,6 @@
 use std::sync::LazyLock;
 use std::time::Instant;
 
-#[doc(hidden)]
-pub use crate::compat::in_metrics::*;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 

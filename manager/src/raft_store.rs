@@ -3,17 +3,17 @@
 //! This is the only write path. Callers supply the changes, and this module adds the timestamps: cluster time, advanced
 //! by this manager's monotonic clock, and wall time for display.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use parking_lot::Mutex;
-use skep_proto::ids::{NodeId, RaftId, RequestId};
+use skep_proto::ids::{RaftId, RequestId};
 use skep_proto::time::{ClusterTime, WallTime};
 use tokio::sync::watch;
 
 use crate::actor;
 use crate::metrics::{metrics, seconds_since};
+use crate::plan::{Voters, condition_after, level};
 use crate::raft::{Consensus, ProposeError, Published, ReadError, Voting};
 use crate::record::encode_log_entry;
 use crate::state::{Answer, Change, Entry, LogEntry, Operation, Outcome, State};
@@ -25,15 +25,6 @@ pub struct RaftStore {
     clock: Arc<Mutex<Anchor>>,
     /// Held from reading an image name until replacing it. A name has no version, so `apply` would not notice a race.
     pub(crate) image_names: Arc<tokio::sync::Mutex<()>>,
-}
-
-/// The Raft group as its leader sees it.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Voters {
-    /// How many managers vote.
-    pub count: usize,
-    /// The voters that are reachable.
-    pub reachable: BTreeSet<NodeId>,
 }
 
 /// An instant and the cluster time at that instant.
@@ -138,7 +129,7 @@ impl RaftStore {
         mut operations: Vec<Operation>,
     ) -> Result<Outcome, ProposeError> {
         for change in &changes {
-            operations.extend(self.peek(|state| crate::plan::condition_after(state, change)));
+            operations.extend(self.peek(|state| condition_after(state, change)));
         }
         let entry = Entry {
             request: Some(request),
@@ -159,11 +150,23 @@ impl RaftStore {
         self.propose_with(entry, Vec::new()).await
     }
 
-    /// Like [`Self::propose`], with operations after the changes. The cluster must be at their feature level.
+    /// Like [`Self::propose`], with operations after the changes.
     pub(crate) async fn propose_with(
         &self,
         entry: Entry,
         operations: Vec<Operation>,
+    ) -> Result<Outcome, ProposeError> {
+        // A manager of an old release would misread the entry. The level never falls, so the applied state will do.
+        let checked = self.peek(level::check);
+        checked.map_err(|pending| ProposeError::NotYet(pending.to_string()))?;
+        self.propose_unchecked(LogEntry::new(entry, operations))
+            .await
+    }
+
+    /// Like [`Self::propose_with`], also while the state waits for its upgrade. Only that upgrade may use it.
+    pub(crate) async fn propose_unchecked(
+        &self,
+        LogEntry { entry, operations }: LogEntry,
     ) -> Result<Outcome, ProposeError> {
         let entry = Entry {
             time: self.now(),

@@ -9,7 +9,7 @@ mod readiness;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use crate::plan::routes::proxies::{outdated_proxies, proxy_nodes};
+pub(crate) use crate::plan::routes::proxies::proxy_nodes;
 pub(crate) use crate::plan::routes::sites::withdrawal_warnings;
 pub use crate::plan::routes::{
     Backend, ProxyReport, ProxyReports, Served, backends, sampled_tasks, served,

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::constraint::{Constraint, Key, Operator};
+use skep_proto::constraint::{Constraint, Key};
 use skep_proto::expand::may_name_slot;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
 use skep_proto::service::Service;
@@ -15,6 +14,7 @@ use skep_proto::time::WallTime;
 
 use crate::decision::{Decisions, Observations, entry_with_change};
 use crate::plan::job_before;
+use crate::plan::runs::WRITES_LABEL;
 use crate::state::{Change, State, slot_volumes};
 
 /// For how long `service ps` shows how a detached run has ended. Its output outlives it.
@@ -23,8 +23,6 @@ const DETACHED_KEPT: Duration = Duration::from_secs(60);
 const ATTACHED_KEPT: Duration = Duration::from_secs(3);
 /// Leaves room for the suffix in a name of 63 characters.
 const MAX_STEM: usize = 50;
-/// The label of a run that writes in place of its stopped service. It holds the targets of those mounts.
-const WRITES_LABEL: &str = "skep.run-writes";
 
 /// Returns `service` in the version that a run gets, and a warning if there is a choice. That is the version of the
 /// `named` task, or else the one that still serves during an update, which may have failed.
@@ -107,14 +105,6 @@ pub(crate) fn job(
     }
     if let Some(client) = client {
         client.write(&mut container.labels);
-        // An older node would start the program without its client.
-        let older = state
-            .nodes()
-            .filter(|node| node.description.level < ClusterFeature::Runs.level());
-        job.task.constraints.extend(older.map(|node| Constraint {
-            operator: Operator::NotEqual,
-            ..Constraint::equal(Key::Id, node.id.to_string())
-        }));
     }
 
     let warnings = protect_data(state, service, &mut job);
@@ -213,40 +203,6 @@ fn shares_volume(state: &State, service: &Service) -> bool {
     VolumeWriters::of(&service.spec.labels).is_none() && written.any(|(name, _)| is_own(name))
 }
 
-/// Returns why a pending task may not be placed yet: a service and the runs that write in its place take turns.
-pub(crate) fn wait_reason(state: &State, task: &Task) -> Option<String> {
-    let own = state.service(task.service)?;
-    let service = service_of(&own.spec).unwrap_or(own.id);
-    // A task on a down node is never reported as stopped.
-    let is_live = |task: &&Arc<Task>| {
-        !task.status.state.ended() && task.node.is_none_or(|node| !state.is_down(node))
-    };
-
-    if service != own.id {
-        let targets = own.spec.labels.get(WRITES_LABEL)?;
-        // A pending task counts, or the run would take the data between two tasks of the service.
-        if state.tasks_of(service).any(|task| is_live(&task)) {
-            let name = &state.service(service)?.spec.name;
-            return Some(format!("waiting for {name} to stop writing to {targets}"));
-        }
-    }
-
-    let mut runs = state
-        .runs()
-        .filter(|run| service_of(&run.spec) == Some(service));
-    runs.find_map(|run| {
-        let targets = run.spec.labels.get(WRITES_LABEL)?;
-        state
-            .tasks_of(run.id)
-            .filter(is_live)
-            .find_map(|task| task.node)?;
-        Some(format!(
-            "waiting for {} to stop writing to {targets}",
-            run.spec.name
-        ))
-    })
-}
-
 /// Removes the runs that are over. A client removes its own, but it may be gone.
 pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
     for job in state.runs().filter(|job| job.removed.is_none()) {
@@ -306,6 +262,7 @@ mod tests {
 
     use super::*;
     use crate::builders;
+    use crate::plan::runs::wait_reason;
     use crate::state::Entry;
 
     fn database() -> ServiceSpec {

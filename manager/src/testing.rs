@@ -1,8 +1,16 @@
-//! What the simulation needs in order to drive a leader's decisions. It is no part of the API, and may change in any release.
+//! What the simulation needs in order to drive a leader's decisions.  
 
 pub mod backups;
+pub mod drills;
 pub mod maintenance;
+mod planner;
 pub mod stacks;
+pub mod volume_move;
+
+/// The steps of scheduled jobs.
+pub mod cron {
+    pub use crate::cron::{advance, start, suspend};
+}
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +29,13 @@ use crate::plan::routes::trial::TaskReport;
 use crate::plan::{self, Ids, Plan, Scope};
 use crate::routes::ProxyReport;
 pub use crate::routes::calls::table::proxy_table;
+pub use crate::scaling::arrivals::Arrivals;
+pub use crate::scaling::autoscale::{Autoscaler, Usage};
 use crate::state::{Operation, State};
 pub use crate::volumes::calls::inspect_request;
+pub use crate::volumes::choice::{Choice, choose};
+pub use crate::volumes::requests::requests as volume_requests;
+pub use planner::{plan, plan_as_leader, plan_with_proxies, plan_within, why};
 
 /// Returns `report` as from a proxy that has its ports.
 pub fn listening(report: ProxyReport) -> ProxyReport {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
@@ -69,7 +68,6 @@ impl Backups for Control {
     ) -> RpcResult<wire::RepositoryCheck> {
         let message = request.into_inner();
         let start = |state: &State| {
-            self.require_proven_backups(state)?;
             calls::settings(state)?;
             if !message.cancel {
                 return Ok(vec![check::request(state, message.all)]);
@@ -86,7 +84,7 @@ impl Backups for Control {
         &self,
         request: Request<wire::GetRepositoryCheckRequest>,
     ) -> RpcResult<wire::RepositoryCheck> {
-        let state = self.read_backups().await?;
+        let state = self.read().await?;
         let mut response = describe_check(&state)?;
         if response.running && request.get_ref().with_progress {
             response.progress = self.backup_calls().progress(&state, None).await;
@@ -98,7 +96,7 @@ impl Backups for Control {
         &self,
         request: Request<wire::StartBackupRequest>,
     ) -> RpcResult<wire::StartBackupResponse> {
-        let (state, message) = (self.read_backups().await?, request.into_inner());
+        let (state, message) = (self.read().await?, request.into_inner());
         calls::settings(&state)?;
         let (mut name, mut warnings) = (CLUSTER.to_owned(), Vec::new());
         if message.service != CLUSTER {
@@ -121,7 +119,6 @@ impl Backups for Control {
             run: runs::requested_run(&self.store.stale(), &name),
             service: name,
             warnings,
-            ..Default::default()
         }))
     }
 
@@ -129,7 +126,7 @@ impl Backups for Control {
         &self,
         request: Request<wire::GetBackupRunRequest>,
     ) -> RpcResult<wire::GetBackupRunResponse> {
-        let (state, message) = (self.read_backups().await?, request.into_inner());
+        let (state, message) = (self.read().await?, request.into_inner());
         let record = state.backup_records().get(&message.service);
         let record =
             record.filter(|_| message.run <= runs::requested_run(&state, &message.service));
@@ -206,7 +203,6 @@ impl Backups for Control {
                 wire::BackupProof {
                     backup: passed.backup.clone(),
                     time_ms: passed.ended.unix_millis(),
-                    ..Default::default()
                 },
             ))
         });
@@ -285,7 +281,7 @@ impl Backups for Control {
             ));
         }
         // A mistyped name fails before the repository is read.
-        service_and_slot(&self.read_backups().await?, &message.service)?;
+        service_and_slot(&self.read().await?, &message.service)?;
 
         let (state, _, listing) = self.read_repository().await?;
         let plan = |state: &State| plan_restore(state, &listing, message, self.store.now());
@@ -317,7 +313,6 @@ impl Backups for Control {
             warnings: warnings.unwrap_or_default(),
             node_reference: state.node_reference(restore.node),
             stored_as: restore.stored_as.clone(),
-            ..Default::default()
         }))
     }
 
@@ -325,10 +320,7 @@ impl Backups for Control {
         &self,
         request: Request<wire::GetRestoreRequest>,
     ) -> RpcResult<wire::GetRestoreResponse> {
-        let (state, id) = (
-            self.read_backups().await?,
-            request_id(&request.get_ref().id)?,
-        );
+        let (state, id) = (self.read().await?, request_id(&request.get_ref().id)?);
         let restore = state
             .restores()
             .get(&id)
@@ -345,7 +337,6 @@ impl Backups for Control {
             loading: restore
                 .dump
                 .is_some_and(|stage| stage != DumpStage::Preparing),
-            ..Default::default()
         }))
     }
 
@@ -353,7 +344,7 @@ impl Backups for Control {
         &self,
         request: Request<wire::CancelRestoreRequest>,
     ) -> RpcResult<wire::CancelRestoreResponse> {
-        let (state, reference) = (self.read_backups().await?, &request.get_ref().service);
+        let (state, reference) = (self.read().await?, &request.get_ref().service);
         let service = service_and_slot(&state, reference)
             .map_or(reference.clone(), |(service, _)| service.spec.name.clone());
         let cancel = |state: &State| {
@@ -466,24 +457,9 @@ impl Control {
         BackupCalls::new(self.store.clone(), self.nodes.clone())
     }
 
-    fn require_proven_backups(&self, state: &State) -> Result<(), Status> {
-        ClusterFeature::ProvenBackups
-            .require(self.cluster(state)?.feature_level)
-            .map_err(Status::failed_precondition)
-    }
-
-    async fn read_backups(&self) -> Result<State, Status> {
-        let state = self.read().await?;
-        let level = self.cluster(&state)?.feature_level;
-        ClusterFeature::Backups
-            .require(level)
-            .map_err(Status::failed_precondition)?;
-        Ok(state)
-    }
-
     /// Returns the backups in the repository, and a state that is at least as new.
     async fn read_repository(&self) -> Result<(State, Session, Listing), Status> {
-        let state = self.read_backups().await?;
+        let state = self.read().await?;
         let mut session = self
             .backup_calls()
             .session(&state, calls::settings(&state)?, None)
@@ -499,7 +475,7 @@ impl Control {
     ) -> Result<(), Status> {
         let request = request_id(request)?;
         retry_on_conflict(|| async move {
-            let state = self.read_backups().await?;
+            let state = self.read().await?;
             if state.answered(request).is_none() {
                 self.commit_with(request, Answer::Done, Vec::new(), operations(&state)?)
                     .await?;

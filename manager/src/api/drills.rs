@@ -9,7 +9,6 @@ use skep_proto::drill::{
     START_DELAY,
 };
 use skep_proto::ids::{DrillId, NodeId, RequestId};
-use skep_proto::level::Feature;
 use skep_proto::suggest::similar_names;
 use skep_proto::time::ClusterTime;
 use tonic::{Code, Status};
@@ -48,11 +47,6 @@ impl Control {
     ) -> Result<(State, DrillOptions, DrillImpact), Status> {
         check_limits(request)?;
         let state = self.read().await?;
-        self.require_feature(&state, Feature::Drills)?;
-        if let Some(feature) = request.variant.feature() {
-            let supported = feature.require(self.cluster(&state)?.feature_level);
-            supported.map_err(Status::failed_precondition)?;
-        }
         let options = DrillOptions {
             kind: request.kind,
             target: match &request.target {

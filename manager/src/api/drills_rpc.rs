@@ -4,10 +4,8 @@
 //! have no access to it.
 
 use std::collections::BTreeSet;
-use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use futures_util::Stream;
 use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::NodeState;
@@ -16,6 +14,7 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::Control;
@@ -37,7 +36,7 @@ const MAX_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_ENDPOINTS: usize = 64;
 
 type RpcResult<T> = Result<Response<T>, Status>;
-type DrillSnapshotStream = Pin<Box<dyn Stream<Item = Result<wire::DrillPicture, Status>> + Send>>;
+type DrillSnapshotStream = BoxStream<wire::DrillPicture>;
 
 fn known<T>(read: Result<T, wire::WireError>) -> Result<T, Status> {
     read.map_err(|error| errors::malformed(&error))
@@ -67,8 +66,6 @@ fn drill_args(message: &wire::DrillRequest) -> Result<DrillArgs, Status> {
 
 #[tonic::async_trait]
 impl wire::drills_server::Drills for Control {
-    type WatchDrillStream = DrillSnapshotStream;
-
     async fn plan_drill(&self, request: Request<wire::DrillRequest>) -> RpcResult<wire::DrillPlan> {
         let req = drill_args(&request.into_inner())?;
         let (state, options, drilled) = self.look_at_drill(&req).await?;

@@ -23,7 +23,6 @@ impl Encryption for Control {
             complete: setting.next_stage().is_none(),
             sends_encrypted: setting.stage.sends_encrypted(),
             waits_for: encryption::waits_for(&state, &self.live.encryption_reports()),
-            ..Default::default()
         }))
     }
 

@@ -4,11 +4,9 @@
 //! disconnected client can resume at its last revision on any manager. A slow reader is waited for; events that leave
 //! the ring buffer meanwhile are reported as gone.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::Stream;
 use skep_proto::event::Event;
 use skep_proto::time::WallTime;
 use skep_proto::wire;
@@ -17,6 +15,7 @@ use skep_proto::wire::moment::Moment as WireMoment;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
 use super::Control;
 use super::event_filter::EventFilter;
@@ -32,8 +31,7 @@ const BATCH: usize = 512;
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(15);
 
 /// A stream of events.
-pub(super) type EventStream =
-    Pin<Box<dyn Stream<Item = Result<wire::EventsAnswer, Status>> + Send>>;
+pub(super) type EventStream = BoxStream<wire::EventsAnswer>;
 
 /// A point in the cluster's history.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

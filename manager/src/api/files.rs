@@ -14,7 +14,6 @@ use skep_proto::file::{
     Content, FILE_REVISIONS_KEPT, File, FileId, FileKind, FileRevision, FileSpec, Rotation,
 };
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::level::Feature;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::{FileUse, STACK_LABEL, ServiceSpec};
 use skep_proto::template::TemplateError;
@@ -27,7 +26,7 @@ use super::rollout::RunMode;
 use super::{Control, pre_update, routes};
 use crate::access::Access;
 use crate::actor;
-use crate::plan::{Author, level, revised};
+use crate::plan::{Author, revised};
 use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{Answer, Change, Entry, State, pins, uses};
@@ -232,7 +231,7 @@ fn renewed(state: &State, old: &File, request: &RotateOptions, same: bool) -> Ch
         // Only a stack deploy sends labels with a content.
         let deploys = request.rotation == Rotation::Rolling && request.labels.is_some();
         file.revisions.push(FileRevision {
-            keeps_previous: deploys && level::reached(state, Feature::RollbackTargets).is_ok(),
+            keeps_previous: deploys,
             ..revision(number, &request.content, request.rotation)
         });
         while file.revisions.len() > FILE_REVISIONS_KEPT {

@@ -53,7 +53,6 @@ impl History for Control {
         Ok(Response::new(wire::AuditPage {
             entries,
             silent: found.silent,
-            ..Default::default()
         }))
     }
 

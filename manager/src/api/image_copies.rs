@@ -74,7 +74,7 @@ impl Control {
             _ if nodes.is_empty() => "no node that is up has reported it".to_owned(),
             _ if !failures.is_empty() => failures.join("; "),
             1 => "the cluster has no other node".to_owned(),
-            _ => "the other nodes are down, or run an older release".to_owned(),
+            _ => "the other nodes are down".to_owned(),
         };
         wire::ReplicateImageAnswer {
             pending: failures.len() < MAX_FAILURES && !placement.targets(&failed).is_empty(),

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::StreamExt;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::wire::containers_client::ContainersClient;
 use skep_proto::wire::maintenance_server::Maintenance;
 use skep_proto::wire::{self, WireId};
@@ -55,10 +54,7 @@ impl Maintenance for Control {
             }
         }
         let costs = show(costs);
-        Ok(Response::new(wire::PlanStopResponse {
-            costs,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::PlanStopResponse { costs }))
     }
 
     async fn request_turn(
@@ -73,7 +69,6 @@ impl Maintenance for Control {
         Ok(Response::new(wire::RequestTurnResponse {
             turn: id.to_bytes(),
             costs,
-            ..Default::default()
         }))
     }
 
@@ -87,13 +82,9 @@ impl Maintenance for Control {
             .map(|turn| wire::OpenTurn {
                 node: turn.node.to_bytes(),
                 phase: write_phase(turn.phase).into(),
-                ..Default::default()
             })
             .collect();
-        Ok(Response::new(wire::ListTurnsResponse {
-            turns,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListTurnsResponse { turns }))
     }
 
     async fn advance_turn(
@@ -195,8 +186,6 @@ impl Control {
             return Err(Status::invalid_argument("timeout_ms: must be more than 0"));
         }
         let state = self.read().await?;
-        let supported = ClusterFeature::Maintenance.require(self.cluster(&state)?.feature_level);
-        supported.map_err(Status::unimplemented)?;
         let node = resolve::node(&state, &message.node)?.id;
         if state.answered(id).is_some() {
             return Ok(node);
@@ -263,7 +252,6 @@ impl Control {
             costs: show(costs),
             error: turn.error.clone(),
             detects_reboot: turn.boot_id.is_some(),
-            ..Default::default()
         })
     }
 }
@@ -282,7 +270,6 @@ fn show(costs: Vec<Cost>) -> Vec<wire::StopCost> {
             effect: effect.into(),
             text: cost.text,
             advice: cost.advice.to_owned(),
-            ..Default::default()
         }
     });
     shown.collect()

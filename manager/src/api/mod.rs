@@ -49,7 +49,6 @@ use std::future::Future;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::level::Feature;
 use skep_proto::wire;
 use tokio::sync::Mutex;
 use tonic::server::NamedService;
@@ -60,18 +59,14 @@ use crate::decision::LeaderView;
 use crate::leader::LiveState;
 use crate::leader::monitor::ProblemMonitor;
 use crate::peers::Peers;
-use crate::plan::level;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
 use crate::rpc::errors;
 use crate::state::{Answer, Change, Operation, State};
 use crate::streams::NodeChannels;
 
-#[doc(hidden)]
-pub use crate::compat::in_api::*;
 pub use crate::rpc::forward::Forward;
 pub use images::{ImageResolver, NoRegistry, ResolvedImage, SharedResolver, Unresolved};
-pub(crate) use services::keep_unknown_settings;
 pub use settings::validate_init_spec;
 
 /// Maximum number of attempts for a change that conflicts with another.
@@ -355,11 +350,6 @@ impl Control {
             .map_err(|error| errors::not_committed(&error))?;
         errors::check(&outcome)?;
         Ok(outcome.index)
-    }
-
-    /// Rejects a feature that not all managers support yet.
-    fn require_feature(&self, state: &State, feature: Feature) -> Result<(), Status> {
-        level::reached(state, feature).map_err(|below| errors::below(&below))
     }
 
     fn cluster(&self, state: &State) -> Result<Arc<skep_proto::cluster::Cluster>, Status> {

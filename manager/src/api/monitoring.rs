@@ -134,7 +134,6 @@ impl Control {
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),
             service_statuses: statuses.collect(),
-            ..Default::default()
         }
     }
 }
@@ -143,7 +142,6 @@ fn count(healthy: usize, total: usize) -> Option<wire::HealthyCount> {
     Some(wire::HealthyCount {
         healthy: healthy as u64,
         total: total as u64,
-        ..Default::default()
     })
 }
 
@@ -159,6 +157,5 @@ fn show_problem(problem: &Problem, cause: Option<usize>) -> wire::Problem {
         advice: problem.advice.clone(),
         command: problem.command.clone(),
         caused_by: cause.and_then(|position| position.try_into().ok()),
-        ..Default::default()
     }
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, RequestId};
 use skep_proto::image::Image;
-use skep_proto::level::Feature;
 use skep_proto::network::{NetworkSpec, Predefined, unsupported_reason};
 use skep_proto::spec::{PublishMode, ServiceSpec};
 use skep_proto::validate;
@@ -14,7 +13,6 @@ use tonic::Status;
 use super::{Control, retry_on_conflict, warnings};
 use crate::access::Access;
 use crate::plan;
-use crate::plan::level::reached;
 use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{Answer, Change, State};
@@ -70,7 +68,6 @@ impl Control {
             version: network.version,
         }];
         if network.spec.ingress {
-            self.require_feature(&state, Feature::CustomIngress)?;
             let mut ports = state
                 .ports()
                 .filter(|(_, _, _, mode)| *mode == PublishMode::Ingress);
@@ -140,14 +137,7 @@ pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Resu
             other.spec.name
         )));
     }
-    if spec.ingress {
-        needs(state, Feature::CustomIngress)?;
-    }
-    if spec.ip_range.is_some() {
-        needs(state, Feature::AddressRanges)?;
-    }
     if spec.encrypted {
-        needs(state, Feature::EncryptedNetworks)?;
         check_some_node_encrypts(state)?;
     }
     if state.network_named(&spec.name).is_some() {
@@ -173,15 +163,8 @@ fn check_some_node_encrypts(state: &State) -> Result<(), Status> {
     }
 }
 
-fn needs(state: &State, feature: Feature) -> Result<(), Status> {
-    reached(state, feature).map_err(|below| errors::below(&below))
-}
-
-/// Checks that the cluster has the networks and features that the attachments and ports of a service need.
+/// Checks that the cluster has the networks that the attachments and ports of a service need.
 pub(super) fn check_service(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
-    if spec.ports.iter().any(|port| port.address.is_some()) {
-        needs(state, Feature::PortAddresses)?;
-    }
     let is_removed =
         state.ingress().is_none() && state.cluster().is_some_and(|it| it.spec.ingress_removed);
     if is_removed
@@ -195,7 +178,7 @@ pub(super) fn check_service(state: &State, spec: &ServiceSpec) -> Result<(), Sta
         ));
     }
     if Predefined::of_task(&spec.task).is_some() {
-        return needs(state, Feature::NetworkModes);
+        return Ok(());
     }
     for used in &spec.task.networks {
         let Some(network) = state.network(used.network) else {

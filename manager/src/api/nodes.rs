@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::level::Feature;
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
 use skep_proto::validate;
 use tonic::Status;
@@ -36,7 +35,6 @@ impl Control {
         validate::labels("--label-add", &spec.labels, Some(&old.spec.labels))
             .map_err(|error| errors::invalid(&error))?;
         if !spec.name.is_empty() && spec.name != old.spec.name {
-            self.require_feature(&state, Feature::DockerFields)?;
             check_name(&state, old.id, &spec.name)?;
         }
         if (old.spec.role, spec.role) == (Role::Manager, Role::Worker) {

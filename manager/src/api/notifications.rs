@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use skep_proto::file::Content;
-use skep_proto::level::ClusterFeature;
 use skep_proto::time::WallTime;
 use skep_proto::validate;
 use skep_proto::wire;
@@ -33,11 +32,6 @@ impl Notifications for Control {
         let (message, name) = (request.get_ref(), &request.get_ref().name);
         let webhook = new_webhook(message)?;
         let add = |state: &State| {
-            if webhook.format == WebhookFormat::Discord {
-                ClusterFeature::WebhookDelivery
-                    .require(self.cluster(state)?.feature_level)
-                    .map_err(Status::failed_precondition)?;
-            }
             if state.webhooks().contains_key(name) {
                 return Err(Status::already_exists(format!(
                     "webhook {name:?} exists already; to change it, first run: skep notify rm {name}"
@@ -75,14 +69,10 @@ impl Notifications for Control {
                     .failure
                     .map(|failure| failure.error)
                     .unwrap_or_default(),
-                ..Default::default()
             }
         });
         let webhooks = webhooks.collect();
-        Ok(Response::new(wire::ListWebhooksResponse {
-            webhooks,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListWebhooksResponse { webhooks }))
     }
 
     async fn test_webhook(
@@ -149,9 +139,6 @@ impl Control {
     ) -> Result<(), Status> {
         let request = wire::request_id(request).map_err(|error| errors::malformed(&error))?;
         let state = self.read().await?;
-        ClusterFeature::Webhooks
-            .require(self.cluster(&state)?.feature_level)
-            .map_err(Status::failed_precondition)?;
 
         if state.answered(request).is_none() {
             let operation = WebhookChange::operation(name, change(&state)?);

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
 use skep_proto::image::ImageRef;
-use skep_proto::level::Feature;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ContainerSpec, Platform, ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
@@ -74,7 +73,6 @@ impl Control {
         job: &mut PreUpdateJob,
         image: &ImageOptions,
     ) -> Result<Option<String>, Status> {
-        self.require_feature(state, Feature::JobsBefore)?;
         let mut container = ContainerSpec::new(job.image.name.clone());
         container.pull = spec.task.container.pull;
         let mut found = ServiceSpec::new(spec.name.clone(), TaskSpec::new(container));

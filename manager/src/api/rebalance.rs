@@ -1,7 +1,6 @@
 //! The commands that start a rebalance.
 
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
-use skep_proto::level::Feature;
 use skep_proto::service::TaskMove;
 use skep_proto::wire::{self, WireId};
 use tonic::Status;
@@ -54,7 +53,6 @@ impl Control {
         node: &str,
     ) -> Result<Option<String>, Status> {
         let state = self.read().await?;
-        self.require_feature(&state, Feature::Rebalancing)?;
         let service = resolve::service(&state, service)?;
         let node = resolve::node(&state, node)?;
         // The request may have been repeated.

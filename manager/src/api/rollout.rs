@@ -7,9 +7,8 @@ use std::sync::Arc;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::split_registry;
-use skep_proto::level::Feature;
 use skep_proto::login::Logins;
-use skep_proto::service::{Revision, Service};
+use skep_proto::service::Service;
 use skep_proto::spec::{FailureAction, Mode, ServiceSpec};
 use skep_proto::wire;
 use tonic::{Code, Status};
@@ -20,13 +19,11 @@ use super::services::{answered, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
 use crate::access::Access;
 use crate::plan::affinity::check_consistent;
-use crate::plan::level::reached;
 use crate::plan::{
     Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed_in, revised,
     rolled_back, stop_failed_tasks, volumes, with_canary,
 };
-use crate::raft::{MAX_ENTRY_LEN, Replicated};
-use crate::state::{Answer, Change, Entry, State};
+use crate::state::{Answer, Change, State};
 
 /// The parameters common to these commands.
 pub(super) struct ChangeRequest {
@@ -169,7 +166,6 @@ impl Control {
                     (true, _) => old.clone(),
                     (false, None) => revised(state, old, spec, author.clone()),
                     (false, Some(first)) => {
-                        self.require_feature(state, Feature::Canaries)?;
                         let new = revised(state, old, spec, author.clone());
                         with_canary(state, old, new, first).map_err(no_canary)?
                     }
@@ -347,7 +343,7 @@ impl Control {
             let paused = old.unfinished().is_some_and(|it| it.state.paused());
             let resumes =
                 makes == CommandEffect::Nothing && paused && made.service.updating().is_some();
-            let mut changes = written(&state, &old, made);
+            let mut changes = written(made);
             if resumes {
                 changes.extend(stop_failed_tasks(&state, &old, self.store.now()));
             }
@@ -381,39 +377,12 @@ fn check_access(state: &State, old: &Service, made: &ServiceWrite) -> Result<(),
         .try_for_each(|job| access.check_image(&job.spec.task.container.image))
 }
 
-/// Returns the changes from `old` to `made`. Omits unchanged history revisions, the bulk of a service, if all managers
-/// support that.
-///
-/// A large service is written whole, and rejected if it exceeds the entry size: the planner and the remove command also
-/// write it whole.
-fn written(state: &State, old: &Service, made: ServiceWrite) -> Vec<Change> {
-    let (job, mut new) = (made.job, made.service);
-    let job = job.map(|job| Change::PutService(Arc::new(job)));
-    if reached(state, Feature::ServicePatches).is_ok() {
-        // It is proposed as a patch.
-        return job
-            .into_iter()
-            .chain([Change::PutService(Arc::new(new))])
-            .collect();
-    }
-
-    let put = Change::PutService(Arc::new(new.clone()));
-    let whole = Entry {
-        changes: job.iter().cloned().chain([put]).collect(),
-        ..Entry::default()
-    };
-    let is_large = State::encode_entry(&whole).is_ok_and(|it| it.len() > MAX_ENTRY_LEN / 2);
-    if is_large || reached(state, Feature::Revisions).is_err() {
-        return whole.changes;
-    }
-    let stays = |it: &Revision| old.kept(it.number) == Some(it);
-    let (kept, fresh) = new.history.drain(..).partition::<Vec<_>, _>(stays);
-    new.history = fresh;
-    let revised = Change::Revised {
-        service: Arc::new(new),
-        kept: kept.iter().map(|it| it.number).collect(),
-    };
-    job.into_iter().chain([revised]).collect()
+/// Returns the changes that store a service and its job.
+fn written(made: ServiceWrite) -> Vec<Change> {
+    let services = made.job.into_iter().chain([made.service]);
+    services
+        .map(|service| Change::PutService(Arc::new(service)))
+        .collect()
 }
 
 /// Returns the registry credentials for this spec: those in the request, or else ones that the service already has.

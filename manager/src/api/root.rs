@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use skep_proto::cluster::{Cluster, ClusterSpec, Rotation};
-use skep_proto::level::Feature;
+use skep_proto::level::MINIMUM_VERSION;
 use skep_proto::node::{Node, NodeState, Roots};
 use skep_proto::wire;
 use tonic::Status;
@@ -33,13 +33,9 @@ impl Control {
                     return Ok(());
                 }
                 let old = self.cluster(&state)?;
-                self.require_feature(&state, Feature::RootRotation)?;
                 ready(&state, &old)?;
                 let mut new = start_rotation(&old, expiry)?;
-                // The rotation does not depend on the counter, so it is not refused for it.
-                if self.require_feature(&state, Feature::DockerFields).is_ok() {
-                    new.spec.force_rotate = message.force_rotate.unwrap_or(old.spec.force_rotate);
-                }
+                new.spec.force_rotate = message.force_rotate.unwrap_or(old.spec.force_rotate);
                 let changes = vec![Change::PutCluster(Arc::new(new))];
                 let response = Answer::Cluster(old.id);
                 self.commit(request, response, changes).await.map(drop)
@@ -57,11 +53,11 @@ fn ready(state: &State, cluster: &Cluster) -> Result<(), Status> {
     let refused = |why: String| Err(Status::failed_precondition(why));
     let old = state
         .nodes()
-        .filter(|node| !node.description.knows(Feature::RootRotation));
+        .filter(|node| !node.description.is_supported());
     let old = names(old);
     if !old.is_empty() {
         return refused(format!(
-            "these nodes run a release without root CA rotation, or have not reported yet: {old}; upgrade them to \
+            "these nodes run a release older than {MINIMUM_VERSION}, or have not reported yet: {old}; upgrade them to \
              this release, or remove them with: skep node rm --force"
         ));
     }

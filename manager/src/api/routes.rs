@@ -6,7 +6,6 @@ pub(super) mod secrets;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::level::ClusterFeature;
 use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
@@ -63,7 +62,6 @@ impl Routing for Control {
                     .last_failure(&state, &route.url())
                     .unwrap_or_default(),
                 needs: needs(&served, service, route),
-                ..Default::default()
             }
         });
         let mut routes = Vec::from_iter(entries);
@@ -78,7 +76,6 @@ impl Routing for Control {
                 .route_settings()
                 .shown(is_administrator(&state, request.metadata())),
             internal_ca: root.map_or("", |(certificate, _)| certificate).to_owned(),
-            ..Default::default()
         }))
     }
 
@@ -101,12 +98,6 @@ impl Routing for Control {
             let new = Settings::clone(old)
                 .with(&message.settings)
                 .map_err(Status::invalid_argument)?;
-            if new.are_extended() {
-                let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-                ClusterFeature::RouteOptions
-                    .require(level)
-                    .map_err(Status::failed_precondition)?;
-            }
             secrets::check_settings(state, &new).map_err(Status::invalid_argument)?;
             let listens = new.reads_traefik() || state.routed().any(|(_, it)| !it.is_empty());
             if listens {
@@ -130,12 +121,10 @@ impl Routing for Control {
             service: site.service,
             obstacle: site.obstacle,
             note: site.note,
-            ..Default::default()
         });
         Ok(Response::new(wire::PlanMigrationResponse {
             sites: sites.collect(),
             warnings: plan.warnings,
-            ..Default::default()
         }))
     }
 
@@ -185,20 +174,6 @@ fn is_administrator(state: &State, metadata: &MetadataMap) -> bool {
     })
 }
 
-/// Warns of the nodes whose proxies respond with 503 for the options of `ClusterFeature::SiteOptions`.
-fn proxies_without_site_options(state: &State, served: &Served) -> Vec<String> {
-    let all = served.routes.iter().map(|(_, route)| route);
-    let urls = sites::named(all.filter(|route| route.options.need_site_options()));
-    let mut warnings = Vec::new();
-    for node in routes::proxy_nodes(state) {
-        if !urls.is_empty() && node.description.level < ClusterFeature::SiteOptions.level() {
-            let host = &node.description.hostname;
-            warnings.push(format!("node {host} has an older release: its proxy lacks the options of {urls}, and may respond with 503"));
-        }
-    }
-    warnings
-}
-
 /// The other services without which a route is not served.
 fn needs(served: &Served, service: &Service, route: &Route) -> Vec<String> {
     let definers = served.needs.get(&service.spec.name).into_iter().flatten();
@@ -216,10 +191,6 @@ impl Control {
     ) -> Result<(), Status> {
         let request = wire::request_id(request).map_err(|it| errors::malformed(&it))?;
         let state = self.read().await?;
-        let level = self.cluster(&state)?.feature_level;
-        ClusterFeature::Routes
-            .require(level)
-            .map_err(Status::failed_precondition)?;
         if state.answered(request).is_none() {
             self.commit_with(request, Answer::Done, Vec::new(), vec![change(&state)?])
                 .await?;
@@ -251,8 +222,6 @@ impl Control {
                 .filter_map(|(_, route)| served.page_warning(route)),
         );
         warnings.extend(served.notes.values().cloned());
-        warnings.extend(proxies_without_site_options(state, served));
-        warnings.extend(routes::outdated_proxies(state, served));
         warnings.extend(certificates::from_other_directories(state, served));
         if !served.routes.is_empty() {
             let reports = self.live.proxies().reports();
@@ -330,7 +299,7 @@ mod tests {
     fn only_an_administrator_sees_hashes_and_header_values() {
         let middlewares = "a.basicAuth.users=ann:SECRET\nb.headers.customRequestHeaders.X-Key=SECRET\n\
                            c.forwardauth.address=http://a?SECRET\nlan.ipallowlist.sourcerange=10.0.0.0/8";
-        let state = state_with(8, &[], &[("traefik-middleware", middlewares)]);
+        let state = state_with(&[], &[("traefik-middleware", middlewares)]);
         for (caller, secrets) in [("root@node-1", 3), ("token:reader@10.0.0.9", 0)] {
             let mut metadata = MetadataMap::new();
             metadata.insert(actor::HEADER, caller.parse().unwrap());

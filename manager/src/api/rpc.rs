@@ -59,9 +59,6 @@ fn run(only_try: bool) -> RunMode {
 
 #[tonic::async_trait]
 impl wire::control_server::Control for Control {
-    type WatchServiceStream = watch::ProgressStream;
-    type EventsStream = events::EventStream;
-
     async fn events(
         &self,
         request: Request<wire::EventsRequest>,
@@ -96,13 +93,7 @@ impl wire::control_server::Control for Control {
         request: Request<wire::UpdateServiceRequest>,
     ) -> RpcResult<wire::UpdateServiceAnswer> {
         let always_revises = skep_proto::engine_api::is_caller(&request);
-        let mut message = request.into_inner();
-        if let Ok(old) = self
-            .store
-            .peek(|state| resolve::service(state, &message.reference))
-        {
-            super::keep_unknown_settings(&mut message, &old.spec);
-        }
+        let message = request.into_inner();
         let from = message.registry_auth_from();
         let spec: ServiceSpec = spec(message.spec)?;
         let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;

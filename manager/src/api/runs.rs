@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::run::RunClient;
 use skep_proto::spec::ContainerSpec;
 use skep_proto::wire;
@@ -34,10 +33,6 @@ impl Runs for Control {
             ));
         }
         let state = self.read().await?;
-        let level = self.cluster(&state)?.feature_level;
-        ClusterFeature::Runs
-            .require(level)
-            .map_err(Status::failed_precondition)?;
         let access = Access::current(&state)?;
         let (service, task) = match access.service(&start.reference) {
             Ok(service) => (service, None),
@@ -87,11 +82,7 @@ impl Runs for Control {
             )
             .await?;
         }
-        Ok(Response::new(wire::StartRunResponse {
-            name,
-            warnings,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::StartRunResponse { name, warnings }))
     }
 }
 

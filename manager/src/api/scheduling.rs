@@ -6,7 +6,6 @@ use std::time::Instant;
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::image::Digest;
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::spec::PullPolicy;
 use skep_proto::task::TaskState;
@@ -43,10 +42,7 @@ impl Scheduling for Control {
             vec![show(&state, &service, true).map_err(Status::failed_precondition)?]
         };
         jobs.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(Response::new(wire::ListJobsResponse {
-            jobs,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListJobsResponse { jobs }))
     }
 
     async fn run_job(
@@ -71,7 +67,6 @@ impl Scheduling for Control {
         Ok(Response::new(wire::RunJobResponse {
             job_id: job.to_string(),
             number: run.number,
-            ..Default::default()
         }))
     }
 
@@ -101,10 +96,7 @@ impl Scheduling for Control {
                 && !state.serving(task).is_reachable()
         });
         let tasks = unreachable.map(|task| task.id.to_bytes()).collect();
-        Ok(Response::new(wire::ListUnreachableTasksResponse {
-            tasks,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListUnreachableTasksResponse { tasks }))
     }
 
     async fn move_task(
@@ -114,10 +106,7 @@ impl Scheduling for Control {
         let message = request.get_ref();
         let obstacle = retry_on_conflict(|| self.move_off(&message.service, &message.node)).await?;
         let obstacle = obstacle.unwrap_or_default();
-        Ok(Response::new(wire::MoveTaskResponse {
-            obstacle,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::MoveTaskResponse { obstacle }))
     }
 
     async fn predict_losses(
@@ -159,13 +148,9 @@ impl Scheduling for Control {
                 volumes: Vec::from_iter(found.volumes),
                 images: Vec::from_iter(images),
                 refusals,
-                ..Default::default()
             });
         }
-        Ok(Response::new(wire::PredictLossesResponse {
-            losses,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::PredictLossesResponse { losses }))
     }
 }
 
@@ -256,7 +241,6 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<wire::Job, St
             ended_ms: run.ended.map(|(_, it)| it.unix_millis()),
             message: pending.flatten().unwrap_or_else(|| run.message.clone()),
             tasks: tasks.map(|it| it.id.to_string()).collect(),
-            ..Default::default()
         }
     });
     Ok(wire::Job {
@@ -270,7 +254,6 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<wire::Job, St
         schedule,
         last_success_ms: job.last_success.map(WallTime::unix_millis),
         runs: shown.collect(),
-        ..Default::default()
     })
 }
 
@@ -289,13 +272,8 @@ impl Control {
         if let Some(id) = services::answered(&state, request)? {
             return Ok(id);
         }
-        let (service, level) = (
-            resolve::service(&state, reference)?,
-            self.cluster(&state)?.feature_level,
-        );
-        let changed = ClusterFeature::ScheduledJobs
-            .require(level)
-            .and_then(|()| change(&state, &service, (self.store.now(), wall_time())));
+        let service = resolve::service(&state, reference)?;
+        let changed = change(&state, &service, (self.store.now(), wall_time()));
         if let Some(operation) = changed.map_err(Status::failed_precondition)? {
             self.commit_with(
                 request,

@@ -3,9 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{PortSpec, Protocol, ServiceSpec};
@@ -17,7 +15,6 @@ use super::images::ImageOptions;
 use super::{Control, files, pre_update};
 use crate::access::Access;
 use crate::plan::cluster_ports;
-use crate::plan::level::reached;
 use crate::plan::{Author, first_revision, templated};
 use crate::rpc::{errors, limits};
 use crate::state::{Answer, Change, State};
@@ -125,24 +122,6 @@ pub(super) fn new_service(
     }
 }
 
-/// Restores the settings of `old` that an older client has dropped from its request.
-pub(crate) fn keep_unknown_settings(request: &mut wire::UpdateServiceRequest, old: &ServiceSpec) {
-    let is_older = request.client_level < Feature::Fencing.level();
-    if let Some(spec) = request.spec.as_mut().filter(|_| is_older) {
-        spec.autoscale = spec.autoscale.or(old.autoscale.map(Into::into));
-        spec.task
-            .iter_mut()
-            .for_each(|task| task.fenced |= old.task.fenced);
-        let container = spec.task.as_mut().and_then(|it| it.container.as_mut());
-        if let Some(new) = container.filter(|_| old.task.container.uses_isolation()) {
-            new.cgroup
-                .get_or_insert_with(|| (&old.task.container.cgroup).into());
-            new.namespaces
-                .get_or_insert_with(|| (&old.task.container.namespaces).into());
-        }
-    }
-}
-
 pub(super) fn answered(state: &State, request: RequestId) -> Result<Option<ServiceId>, Status> {
     match state.answered(request).map(|answered| &answered.answer) {
         None => Ok(None),
@@ -176,40 +155,7 @@ pub(super) fn validate_spec(
     limits::specs_in_use(state, spec)?;
     files::check_variables(state, spec, old)?;
     if templated(state, &spec.task) {
-        reached(state, Feature::Templates).map_err(|below| errors::below(&below))?;
         files::check_templates(state, spec)?;
-    }
-    if spec
-        .task
-        .container
-        .mounts
-        .iter()
-        .any(|it| it.has_tmpfs_options())
-    {
-        reached(state, Feature::TmpfsOptions).map_err(|below| errors::below(&below))?;
-    }
-    if spec.task.log.as_ref().is_some_and(|it| it.is_extended()) {
-        reached(state, Feature::LogDrivers).map_err(|below| errors::below(&below))?;
-    }
-    if spec.task.container.uses_host_gateway() {
-        reached(state, Feature::HostGateway).map_err(|below| errors::below(&below))?;
-    }
-    if !spec.echoes.is_empty() {
-        reached(state, Feature::DockerFields).map_err(|below| errors::below(&below))?;
-    }
-    let new = |it: &&Constraint| old.is_none_or(|old| !old.task.constraints.contains(it));
-    if spec.task.constraints.iter().filter(new).any(names_range) {
-        reached(state, Feature::Ranges).map_err(|below| errors::below(&below))?;
-    }
-    for feature in spec.required_features() {
-        reached(state, feature).map_err(|below| errors::below(&below))?;
-    }
-    let level = state.cluster().map_or(0, |it| it.feature_level);
-    if crate::plan::volumes::uses_plugin(&spec.task) {
-        let plugins = skep_proto::level::ClusterFeature::VolumePlugins;
-        plugins
-            .require(level)
-            .map_err(Status::failed_precondition)?;
     }
     let refused = |option: &option::ServiceOption, why: String| {
         Status::invalid_argument(format!(
@@ -219,11 +165,6 @@ pub(super) fn validate_spec(
     };
     for (option, _) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
         option.check_in(spec).map_err(|why| refused(option, why))?;
-    }
-    if let Some(feature) = option::required_feature(spec, old) {
-        feature
-            .require(level)
-            .map_err(Status::failed_precondition)?;
     }
     check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
     check_lost_after(state, spec)?;
@@ -256,12 +197,6 @@ pub(super) fn check_affinity(
         Some(_) => crate::plan::affinity::check_names(state, spec, old),
         None => crate::plan::check_affinity(state, spec, old),
     }
-}
-
-/// Whether a constraint uses a CIDR range. An older leader would compare it as text and stop the tasks.
-fn names_range(constraint: &Constraint) -> bool {
-    (constraint.key == Key::Ip && constraint.value.contains('/'))
-        || constraint.or.iter().any(names_range)
 }
 
 /// Rejects a `lost_after` below the cluster's `down_after`: tasks cannot be considered lost before their node is marked

@@ -7,7 +7,6 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use skep_proto::cluster::{Cluster, ClusterSpec};
 use skep_proto::ids::RequestId;
-use skep_proto::level::Feature;
 use skep_proto::node::NodeState;
 use skep_proto::option::VolumeLoss;
 use skep_proto::unlock::UnlockKey;
@@ -87,17 +86,7 @@ impl Control {
             checked(&spec)?;
         }
         if spec.extra_pools != old.spec.extra_pools {
-            self.require_feature(&state, Feature::AddressPools)?;
             check_pools("--default-addr-pool-add", &spec)?;
-        }
-        if spec.stateful_lost_after != old.spec.stateful_lost_after {
-            self.require_feature(&state, Feature::StatefulWait)?;
-        }
-        if spec.rebalance_after != old.spec.rebalance_after {
-            self.require_feature(&state, Feature::Rebalancing)?;
-        }
-        if spec.snapshot_interval.or(spec.kept_entries).is_some() || !spec.labels.is_empty() {
-            self.require_feature(&state, Feature::DockerFields)?;
         }
         let unlock = match (settings.autolock, &old.unlock) {
             (Some(true), None) => Some(UnlockKey::new(rand::random())),
@@ -105,14 +94,11 @@ impl Control {
             (_, kept) => kept.clone(),
         };
         // Whoever sets the time after which stateful tasks are replaced expects that they are.
-        let replaces = settings.stateful_lost_after.is_some() && state.records_volumes();
+        let replaces = settings.stateful_lost_after.is_some();
         let operation =
             replaces.then_some(VolumeOperation::SetOnLoss(Some(VolumeLoss::Empty)).into());
         if spec == old.spec && unlock == old.unlock && !replaces {
             return Ok(old);
-        }
-        if unlock.is_some() && old.unlock.is_none() {
-            self.require_feature(&state, Feature::Autolock)?;
         }
         let paced = spec.heartbeat != old.spec.heartbeat || spec.down_after != old.spec.down_after;
         let new = Cluster {

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
 use skep_proto::validate;
 use skep_proto::wire::stacks_server::Stacks;
@@ -41,7 +40,6 @@ impl Stacks for Control {
         let state = self.read_stack(&message.stack).await?;
         let response = Response::new(wire::BeginReleaseResponse {
             release: id.to_bytes(),
-            ..Default::default()
         });
         if state.answered(id).is_some() {
             return Ok(response);
@@ -119,7 +117,6 @@ impl Stacks for Control {
                 .releases(stack)
                 .iter()
                 .any(|release| release.is_open()),
-            ..Default::default()
         }))
     }
 }
@@ -129,8 +126,6 @@ impl Control {
     async fn read_stack(&self, stack: &str) -> Result<State, Status> {
         validate::name("STACK", stack).map_err(|error| errors::invalid(&error))?;
         let state = self.read().await?;
-        let supported = ClusterFeature::StackReleases.require(self.cluster(&state)?.feature_level);
-        supported.map_err(Status::unimplemented)?;
         Access::current(&state)?.check_stack(stack)?;
         Ok(state)
     }
@@ -216,7 +211,6 @@ fn show(state: &State, release: &Release) -> wire::Release {
         restored: release.restored.keys().cloned().collect(),
         removed: release.removed.clone(),
         kept: release.kept.clone(),
-        ..Default::default()
     }
 }
 

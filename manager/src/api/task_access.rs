@@ -134,7 +134,6 @@ impl TaskAccess for Control {
             Caller::of(&request).task(&state, &request.get_ref().reference, tasks::with_files)?;
         Ok(Response::new(wire::FindTaskResponse {
             id: task.id.to_string(),
-            ..Default::default()
         }))
     }
 
@@ -317,9 +316,6 @@ impl TaskAccess for Control {
             .relay()?
             .log_gaps(&caller, request.into_inner())
             .await?;
-        Ok(Response::new(wire::ListLogGapsResponse {
-            warnings,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListLogGapsResponse { warnings }))
     }
 }

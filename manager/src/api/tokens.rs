@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use skep_proto::channel::root_digest;
 use skep_proto::ids::TokenId;
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
 use skep_proto::wire::{self, WireError, WireId};
@@ -52,14 +51,8 @@ impl wire::tokens_server::Tokens for Control {
         let cluster = self.cluster(&state)?;
         let expires = ends(message.lasts_ms)?;
         if state.answered(request).is_none() {
-            self.require_feature(&state, Feature::Tokens)?;
-            if matches!(&spec.role, TokenRole::Deploy(bounds) if bounds.jobs) {
-                // An older manager would store the token without that permission, so managers would disagree on what it
-                // allows.
-                self.require_feature(&state, Feature::JobsBefore)?;
-            }
             if message.failure_logs {
-                check_failure_logs(&spec, cluster.feature_level)?;
+                check_failure_logs(&spec)?;
             }
             let token = Token {
                 id,
@@ -76,8 +69,6 @@ impl wire::tokens_server::Tokens for Control {
                 .then_some(Operation::AllowFailureLogs(id));
             let mut rights = Vec::from_iter(right);
             if let Some(grant) = grant {
-                let supported = ClusterFeature::StackReleases.require(cluster.feature_level);
-                supported.map_err(Status::failed_precondition)?;
                 rights.push(StackRecord::Grant(id, Arc::new(grant)).into_operation());
             }
             self.commit_with(request, Answer::Done, changes, rights)
@@ -107,13 +98,11 @@ impl wire::tokens_server::Tokens for Control {
             id: id.to_bytes(),
             stacks: grant.stacks.clone(),
             allowed: grant.allowed.clone(),
-            ..Default::default()
         });
         Ok(Response::new(wire::ListTokensAnswer {
             tokens: tokens.collect(),
             stack_tokens: grants.collect(),
             failure_log_tokens: readers.map(|id| id.to_bytes()).collect(),
-            ..Default::default()
         }))
     }
 
@@ -155,15 +144,13 @@ fn check_stack_token(spec: &TokenSpec, grant: &Grant) -> Result<(), Status> {
     validate_grant(grant)
 }
 
-fn check_failure_logs(spec: &TokenSpec, level: u32) -> Result<(), Status> {
+fn check_failure_logs(spec: &TokenSpec) -> Result<(), Status> {
     if !matches!(spec.role, TokenRole::Deploy(_)) {
         return Err(Status::invalid_argument(
             "--failure-logs applies only to a deploy token; the other roles read all logs",
         ));
     }
-    ClusterFeature::FailureLogTokens
-        .require(level)
-        .map_err(Status::failed_precondition)
+    Ok(())
 }
 
 /// Returns the expiry time of a token with this lifetime.

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use skep_proto::ids::RequestId;
-use skep_proto::level::Feature;
 use skep_proto::node::Node;
 use skep_proto::validate;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
@@ -120,7 +119,6 @@ impl Control {
     /// Returns the id of the move that does what `message` requests, or `None` if none is needed.
     async fn start_move(&self, message: &wire::MoveVolumeRequest) -> Result<Option<u64>, Status> {
         let state = self.read().await?;
-        self.require_feature(&state, Feature::VolumeMoves)?;
         let node = |reference: &str| {
             (!reference.is_empty())
                 .then(|| resolve::node(&state, reference))

@@ -5,7 +5,6 @@ pub(crate) mod list;
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::wire;
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
@@ -15,6 +14,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
+use crate::plan::level;
 use crate::plan::volumes;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, State, VolumeOperation};
@@ -70,10 +70,7 @@ impl ClusterVolumes for Control {
             )));
         }
         drop(users);
-        let message = wire::NodeCopyRequest {
-            name,
-            ..Default::default()
-        };
+        let message = wire::NodeCopyRequest { name };
         in_time(async { self.node_volumes(node.id).await?.delete_copy(message).await }).await?;
         Ok(Response::new(wire::RemoveCopyResponse::default()))
     }
@@ -106,10 +103,7 @@ impl VolumeUsers for Control {
     ) -> RpcResult<wire::ListOwnCopiesResponse> {
         let node = channel::caller(&request)?.node;
         let copies = list::own_copies(&self.read().await?, node);
-        Ok(Response::new(wire::ListOwnCopiesResponse {
-            copies,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListOwnCopiesResponse { copies }))
     }
 }
 
@@ -135,15 +129,7 @@ impl Control {
     /// Reads a state that has the records of volumes.
     async fn read_volumes(&self) -> Result<State, Status> {
         let state = self.read().await?;
-        let level = self.cluster(&state)?.feature_level;
-        ClusterFeature::VolumeOwnership
-            .require(level)
-            .map_err(Status::failed_precondition)?;
-        if !state.records_volumes() {
-            return Err(Status::unavailable(
-                "the cluster is about to record its volumes; try again",
-            ));
-        }
+        level::check(&state).map_err(|pending| Status::unavailable(pending.to_string()))?;
         Ok(state)
     }
 
@@ -186,10 +172,7 @@ impl Control {
                 .volume(name)
                 .and_then(|volume| volume.copies.get(&node));
             if copy.is_some_and(|copy| copy.closed) {
-                let message = wire::NodeCopyRequest {
-                    name: name.clone(),
-                    ..Default::default()
-                };
+                let message = wire::NodeCopyRequest { name: name.clone() };
                 in_time(async { self.node_volumes(node).await?.reopen_copy(message).await })
                     .await?;
                 reopened.push(name.clone());
@@ -207,10 +190,7 @@ impl Control {
                 .volume(name)
                 .and_then(|volume| volume.copies.get(&node));
             if copy.is_some_and(|copy| copy.outdated && !copy.closed) && !state.is_down(node) {
-                let message = wire::NodeCopyRequest {
-                    name: name.clone(),
-                    ..Default::default()
-                };
+                let message = wire::NodeCopyRequest { name: name.clone() };
                 let call = async { self.node_volumes(node).await?.reopen_copy(message).await };
                 if let Err(status) = in_time(call).await {
                     tracing::warn!(

@@ -4,7 +4,6 @@ mod labels;
 
 use std::sync::Arc;
 
-use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::log::LogConfig;
@@ -49,11 +48,7 @@ fn of_spec(state: &State, service: &Service) -> Vec<String> {
     let log = LogConfig::of(spec.task.log.as_ref());
     let mut warnings = log.map(|it| it.warnings).unwrap_or_default();
     warnings.extend(unmonitored.then(|| UNMONITORED.to_owned()));
-    if state.records_volumes() {
-        warnings.extend(volumes::warnings(state, service));
-    } else {
-        warnings.extend(unpinned(spec));
-    }
+    warnings.extend(volumes::warnings(state, service));
     warnings
 }
 
@@ -62,27 +57,6 @@ fn of_backups(state: &State, service: &Service) -> Vec<String> {
     schedule.map_or_else(Vec::new, |_| {
         crate::backups::sources::warnings(state, service)
     })
-}
-
-/// Warns of a service that may be started on a node without its data, below feature level 7.
-fn unpinned(spec: &ServiceSpec) -> Option<String> {
-    let pins = |it: &Constraint| {
-        let specific = !matches!(it.key, Key::Role | Key::Os | Key::Arch);
-        specific && it.or.is_empty() && matches!(it.operator, Operator::Equal | Operator::Exists)
-    };
-    let volumes = || spec.task.container.local_volumes();
-    if spec.mode.is_global()
-        || spec.task.constraints.iter().any(pins)
-        || volumes().any(|(_, it)| it.sticky)
-    {
-        return None;
-    }
-    Some(format!(
-        "{} keeps data in the local volume {}; if its node is lost, it starts on another node with an empty volume. \
-         To prevent that, constrain it to one node or add sticky to the mount",
-        spec.name,
-        volumes().next()?.0
-    ))
 }
 
 /// Warns that an autoscaled service did not get the requested replica count.
@@ -249,7 +223,7 @@ mod tests {
 
     #[test]
     fn one_writer_warns_that_it_does_not_protect_the_share_of_a_global_service() {
-        let state = state_with(skep_proto::level::KNOWN, &[], &[]);
+        let state = state_with(&[], &[]);
         let warns = |warnings: Vec<String>| warnings.join("\n").contains("one writer on each node");
         for (mode, is_share, expected) in [
             (Mode::Global, true, true),
@@ -284,21 +258,14 @@ mod tests {
 
     #[test]
     fn nodes_that_cannot_encrypt_are_named_once_they_are_described() {
-        let nodes = [
-            ("a", "1", 6, true),
-            ("b", "1", 6, false),
-            ("c", "1", 5, false),
-            ("d", "", 6, false),
-        ];
-        let changes = (1..)
-            .zip(nodes)
-            .map(|(id, (name, engine, level, wireguard))| {
-                let mut node = crate::builders::node(NodeId::new(id));
-                let it = &mut node.description;
-                (it.hostname, it.engine) = (name.to_owned(), engine.to_owned());
-                (it.level, it.network.wireguard) = (level, wireguard);
-                Change::PutNode(Arc::new(node))
-            });
+        let nodes = [("a", "1", true), ("b", "1", false), ("c", "", false)];
+        let changes = (1..).zip(nodes).map(|(id, (name, engine, wireguard))| {
+            let mut node = crate::builders::node(NodeId::new(id));
+            let it = &mut node.description;
+            (it.hostname, it.engine) = (name.to_owned(), engine.to_owned());
+            it.network.wireguard = wireguard;
+            Change::PutNode(Arc::new(node))
+        });
         let mut state = State::default();
         state.apply(
             1,
@@ -307,10 +274,10 @@ mod tests {
                 ..Entry::default()
             },
         );
-        let named = "b (kernel lacks WireGuard for encrypted networks), c (release lacks encrypted networks)";
+        let named = "b (kernel lacks WireGuard for encrypted networks)";
         assert_eq!(
             nodes_without_encryption(&state),
-            (2, Some(named.to_owned()))
+            (1, Some(named.to_owned()))
         );
     }
 }

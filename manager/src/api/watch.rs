@@ -1,15 +1,14 @@
 //! Streams the progress of a service: its current state first, then each change.
 
-use std::pin::Pin;
 use std::time::Duration;
 
-use futures_util::Stream;
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::Request;
 use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
+use tonic::codegen::BoxStream;
 
 use super::{Control, show};
 use crate::access::Access;
@@ -21,8 +20,7 @@ const SEND_BUFFER: usize = 1;
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A stream of progress snapshots.
-pub(super) type ProgressStream =
-    Pin<Box<dyn Stream<Item = Result<wire::ServiceProgress, Status>> + Send>>;
+pub(super) type ProgressStream = BoxStream<wire::ServiceProgress>;
 
 impl Control {
     /// Streams snapshots of a service, each different from the previous one. The stream ends when the watcher

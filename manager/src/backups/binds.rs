@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::Task;
 
@@ -81,7 +80,7 @@ pub(super) fn check(state: &State, restore: &Restore, service: &Service) -> Resu
         if user.writes {
             return refusal(user.service, "writes to");
         }
-        if user.service.spec.mode.is_job() || !state.supports(ClusterFeature::ProvenBackups) {
+        if user.service.spec.mode.is_job() {
             return refusal(user.service, "reads");
         }
         super::switch::check_updated(state, user.service, &[user.task.slot])?;

@@ -105,7 +105,6 @@ pub(crate) fn repository(
         cacert: text(&settings.cacert_secret)?,
         memory_bytes: settings.memory_bytes,
         io_bytes_per_second: settings.io_bytes_per_second,
-        ..Default::default()
     })
 }
 
@@ -128,7 +127,6 @@ pub(crate) fn write_entry(snapshot: &Snapshot) -> wire::BackupEntry {
         dump: snapshot.is_dump,
         revision: snapshot.revision,
         images: snapshot.images.clone(),
-        ..Default::default()
     }
 }
 
@@ -177,7 +175,6 @@ impl Session {
     fn request(&self) -> wire::RepositoryRequest {
         wire::RepositoryRequest {
             repository: self.repository.clone(),
-            ..Default::default()
         }
     }
 
@@ -214,7 +211,6 @@ impl Session {
             repository,
             ids,
             prune,
-            ..Default::default()
         };
         self.client.forget_snapshots(request).await.map(drop)
     }
@@ -300,7 +296,6 @@ impl BackupCalls {
                 drop(state);
                 let request = wire::DiscardStagingRequest {
                     service: service.clone(),
-                    ..Default::default()
                 };
                 self.client(*node).await?.discard_staging(request).await?;
                 BackupOutput::Done
@@ -314,7 +309,6 @@ impl BackupCalls {
                 let (node, _) = node_restore(&state, *id, Phase::Starting)?;
                 let request = wire::InspectHealthCheckRequest {
                     task: task.to_bytes(),
-                    ..Default::default()
                 };
                 let inspected =
                     in_time(async { self.client(node).await?.inspect_health_check(request).await });
@@ -346,7 +340,6 @@ impl BackupCalls {
         let request = wire::InspectResticRequest {
             directory: directory.to_owned(),
             repository,
-            ..Default::default()
         };
         let inspected = in_time(async { self.client(node).await?.inspect_restic(request).await });
         Ok(inspected.await?.into_inner())
@@ -525,7 +518,6 @@ impl BackupCalls {
             dump: dumps::command(&state, service, part)?,
             max_pause_ms: millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
             cluster_state,
-            ..Default::default()
         };
         // Holding the state would keep alive everything that later entries replace.
         drop(state);
@@ -603,7 +595,6 @@ impl BackupCalls {
                 .ok_or_else(outdated)?
                 .backup
                 .clone(),
-            ..Default::default()
         };
         drop(state);
 
@@ -648,7 +639,6 @@ impl BackupCalls {
             let request = wire::RemoveLocksRequest {
                 repository: session.repository.clone(),
                 node: node.map(WireId::to_bytes),
-                ..Default::default()
             };
             client.remove_locks(request).await?;
         }
@@ -723,7 +713,6 @@ fn node_restore(
         stored_as: restore.stored_as.clone(),
         dump: restore.dump.is_some(),
         loaded: restore.dump == Some(DumpStage::Loaded),
-        ..Default::default()
     };
     Ok((restore.node, message))
 }

@@ -2,8 +2,6 @@
 
 use std::sync::Arc;
 
-use skep_proto::level::ClusterFeature;
-
 use super::{Outcome, STEP, advance, outcome, run};
 use crate::decision::{BackupCall, Decisions, Observations, entry_with_operations};
 use crate::state::backups::{Check, Edit};
@@ -64,10 +62,7 @@ pub(super) fn decide(
     is_maintaining: bool,
     decisions: &mut Decisions,
 ) {
-    let Some(settings) = state
-        .backup_settings()
-        .filter(|_| state.supports(ClusterFeature::ProvenBackups))
-    else {
+    let Some(settings) = state.backup_settings() else {
         return;
     };
     let mut check = current(state);

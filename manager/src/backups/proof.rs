@@ -124,10 +124,8 @@ pub(crate) fn plan(
         start_timeout: START_TIMEOUT,
     };
     let mut drill = switch::plan(state, request, now)?;
-    drill
-        .trial
-        .as_mut()
-        .ok_or("its node runs an older release; upgrade it")?
-        .is_scheduled = true;
+    if let Some(trial) = &mut drill.trial {
+        trial.is_scheduled = true;
+    }
     Ok(drill)
 }

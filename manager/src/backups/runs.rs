@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
@@ -224,10 +223,7 @@ impl RecordEdit<'_> {
     }
 
     fn follow_drill_schedule(&mut self, decisions: &mut Decisions) {
-        let service = self
-            .state
-            .service_named(self.service)
-            .filter(|_| self.state.supports(ClusterFeature::ProvenBackups));
+        let service = self.state.service_named(self.service);
         let options = service.map(|service| BackupOptions::of(&service.spec));
         let schedule =
             options.and_then(|options| Some((options.drill_schedule()?, options.time_zone())));
@@ -356,7 +352,6 @@ impl RecordEdit<'_> {
         });
         let obstacle = obstacle.unwrap_or_default();
         if obstacle != run.obstacle
-            && self.state.supports(ClusterFeature::ProvenBackups)
             && let Some(active) = &mut self.edit().active
         {
             active.obstacle = obstacle;

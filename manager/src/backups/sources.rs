@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
@@ -104,15 +103,13 @@ fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<Str
         .collect()
 }
 
-pub(super) fn dump_command<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
-    BackupOptions::of(&service.spec)
-        .dump()
-        .filter(|_| state.supports(ClusterFeature::ProvenBackups))
+pub(super) fn dump_command(service: &Service) -> Option<&str> {
+    BackupOptions::of(&service.spec).dump()
 }
 
 /// Returns the parts of a new run. One that cannot succeed has its result already.
 pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
-    let is_dump = dump_command(state, service).is_some();
+    let is_dump = dump_command(service).is_some();
     let mut parts: BTreeMap<(NodeId, Vec<String>), Part> = BTreeMap::new();
     for slot in slots(state, service) {
         let Some(id) = node_of(state, service, slot) else {

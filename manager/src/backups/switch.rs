@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
@@ -14,7 +13,7 @@ use skep_proto::time::ClusterTime;
 
 use super::Refusal;
 use super::catalog::Snapshot;
-use super::{binds, mapping, sources, too_old, unavailable};
+use super::{binds, mapping, sources, unavailable};
 use crate::plan::volumes::Subject;
 use crate::plan::{filter, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
@@ -75,21 +74,11 @@ pub(crate) fn plan(
     };
     choose_sources(state, &mut restore, service, snapshot, node)?;
 
-    let is_own = snapshot.service == service.spec.name;
-    let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-    let unsupported = ClusterFeature::ProvenBackups
-        .require(level)
-        .err()
-        .or_else(|| too_old(state, node.id));
-    match unsupported {
-        Some(reason) if snapshot.is_dump || !is_own => return Err(Refusal(reason)),
-        None if restore.is_drill && is_own => {
-            restore.trial = Some(Trial {
-                backup_time: snapshot.time,
-                is_scheduled: false,
-            })
-        }
-        _ => {}
+    if restore.is_drill && snapshot.service == service.spec.name {
+        restore.trial = Some(Trial {
+            backup_time: snapshot.time,
+            is_scheduled: false,
+        });
     }
     let options = BackupOptions::of(&service.spec);
     if snapshot.is_dump && options.load().and(options.dump()).is_none() {
@@ -196,13 +185,10 @@ fn choose_sources(
     Ok(())
 }
 
-/// Returns warnings about the other services that a restore affects, and about a drill that proves nothing.
+/// Returns warnings about the other services that a restore affects.
 pub(crate) fn warnings(state: &State, restore: &Restore) -> Vec<String> {
     if restore.is_drill {
-        return Vec::from_iter(
-            too_old(state, restore.node)
-                .map(|reason| format!("the drill may read restic's cache, because {reason}")),
-        );
+        return Vec::new();
     }
 
     let mut warnings = BTreeSet::from_iter(sharing_warnings(state, restore));

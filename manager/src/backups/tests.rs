@@ -636,7 +636,7 @@ fn a_restore_is_refused_on_a_node_where_the_service_cannot_run() {
     assert!(
         plan(&world, 3, false)
             .unwrap_err()
-            .contains("older release")
+            .contains("older than 0.4.0")
     );
 }
 

@@ -14,8 +14,6 @@ mod sign;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use crate::compat::in_ca::*;
 pub use join::{JoinRefused, authorize_rejoin, grant, new_secrets, role_of, token};
 pub use join_limit::{JoinLimiter, MAX_JOIN_REQUEST_BYTES};
 pub use rpc::CaService;

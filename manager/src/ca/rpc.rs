@@ -127,12 +127,15 @@ impl CaService {
         let granted = grant(&cluster, &message.secret, id)
             .map_err(|refused| Status::permission_denied(refused.to_string()))?;
         if state.answered(request).is_none() {
-            let refused = level::too_old_to_manage(&cluster, message.level);
-            if let Some(why) = refused.filter(|_| granted.role == Role::Manager) {
+            let refused = match granted.role {
+                Role::Manager => level::too_old_to_manage(&cluster, message.level),
+                Role::Worker => level::too_old_to_join(message.level),
+            };
+            if let Some(why) = refused {
                 return Err(Status::failed_precondition(why));
             }
-            let unable = CannotEncrypt::of(message.level, message.wireguard);
-            if let Some(reason) = unable.filter(|_| state.encryption().is_required()) {
+            if state.encryption().is_required() && !message.wireguard {
+                let reason = CannotEncrypt::Kernel;
                 return Err(Status::failed_precondition(format!(
                     "the cluster encrypts all traffic between nodes, and this machine cannot: {reason}"
                 )));

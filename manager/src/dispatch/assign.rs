@@ -15,9 +15,8 @@ use skep_proto::assignment::{
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::network::Network;
-use skep_proto::node::{Node, NodeState};
+use skep_proto::node::NodeState;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, PublishMode, STACK_LABEL, TaskSpec};
@@ -26,8 +25,8 @@ use skep_proto::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
 };
 
-#[doc(hidden)]
-pub use crate::compat::in_dispatch_assign::*;
+use crate::plan::node_view;
+use crate::state::legacy::Release;
 use crate::state::slot_volumes::template_labels;
 use crate::state::{Holder, State, local_endpoint};
 
@@ -157,7 +156,7 @@ fn template_inputs(
     spec: &TaskSpec,
     files: &[AssignedFile],
 ) -> Option<Arc<TemplateInputs>> {
-    let is_sole = crate::plan::volumes::is_sole(state, service);
+    let is_sole = crate::plan::volumes::is_sole(service);
     if !is_sole && !has_templates(&spec.container) && !files.iter().any(|it| it.template) {
         return None;
     }
@@ -210,14 +209,12 @@ fn view_by(
     if state.uses_ingress() {
         networks.extend(state.ingress().map(|network| network.id));
     }
-    // An older release would send their traffic without encryption.
-    let knows = |it: &Arc<Node>| it.description.knows(Feature::EncryptedNetworks);
-    if !state.node(node).is_some_and(knows) {
+    // An outdated worker keeps its session, but gets no network whose traffic it would send in cleartext.
+    let release = Release::of_node(state, node);
+    if !release.encrypts_networks() {
         networks.retain(|id| !state.is_encrypted(*id));
     }
-    let encrypts_all =
-        |node: &Arc<Node>| node.description.level >= ClusterFeature::Encryption.level();
-    if state.encryption().stage.sends_encrypted() && !state.node(node).is_some_and(encrypts_all) {
+    if state.encryption().stage.sends_encrypted() && !release.encrypts_all_traffic() {
         networks.clear();
     }
     let up = is_up(state, node);
@@ -434,17 +431,6 @@ fn nodes(state: &State, networks: &[NetworkView]) -> Vec<NodeView> {
     views.collect()
 }
 
-/// Returns a node's identity on overlay networks, without its keys.
-pub(crate) fn node_view(state: &State, node: &Node) -> NodeView {
-    NodeView {
-        id: node.id,
-        address: node.data_path_addr(),
-        number: node.number,
-        ingress: state.gateway(node.id),
-        keys: Vec::new(),
-    }
-}
-
 /// Returns the ingress ports, and the host-mode ports of this node's tasks.
 fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
     let local = LazyCell::new(|| BTreeSet::from_iter(here.iter().map(|task| task.service)));
@@ -457,10 +443,8 @@ fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
     let services: BTreeSet<_> = found.iter().map(|(_, _, id)| *id).collect();
     let services = services.into_iter().filter_map(|id| state.service(id));
     let mut views: Vec<PortView> = services.flat_map(|service| port_views(service)).collect();
-    // An older release would open such a port at all its addresses.
-    let knows_addresses = state
-        .node(node)
-        .is_some_and(|it| it.description.knows(Feature::PortAddresses));
+    // An outdated worker may open such a port at all its addresses.
+    let knows_addresses = Release::of_node(state, node).binds_ports_to_addresses();
     views.retain(|port| {
         found.contains(&(port.protocol, port.published, port.service))
             && (knows_addresses || port.address.is_none())

@@ -85,7 +85,7 @@ pub(super) async fn commit_reports(
             && (tasks.is_empty()
                 || dispatch
                     .reports
-                    .commit_with(session.node, tasks, conditions)
+                    .commit(session.node, tasks, conditions)
                     .await);
         // The worker collects further changes until it has the acknowledgement.
         if let Some(delay) = pacer.delay(Instant::now()) {

@@ -28,7 +28,7 @@ pub(super) async fn serve(
     let state = dispatch.store.read().await;
     let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
     let network = resolve::network(&state, &request.network)?;
-    containers::check_attachable(&state, &network).map_err(refused)?;
+    containers::check_attachable(&network).map_err(refused)?;
     let endpoints = match request.action {
         None => Vec::from_iter(state.containers_on(network.id).map(|it| it.as_ref().into())),
         Some(Action::Attach(it)) => {

@@ -6,12 +6,10 @@ use std::sync::Arc;
 
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NodeId, RaftId};
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
-use crate::plan::level::reached;
 use crate::state::{Change, Entry, State, VolumeOperation};
 
 /// Maximum number of attempts to commit a description while others modify the node.
@@ -64,8 +62,6 @@ pub async fn describe(
     report: AddressReport,
 ) -> bool {
     let state = dispatch.store.stale();
-    let has_data_paths = reached(&state, Feature::DataPathAddress).is_ok();
-    let has_encryption = reached(&state, Feature::EncryptedNetworks).is_ok();
     let is_reached = dispatch.store.voters(&state).reachable.contains(&node);
     let spare = RaftId(rand::random());
     let change = |known: &Node| Node {
@@ -73,10 +69,9 @@ pub async fn describe(
             volumes: known.description.volumes.clone(),
             disk_fault: known.description.disk_fault.clone(),
             network: NetworkHealth {
-                wireguard: has_encryption && description.network.wireguard,
+                wireguard: description.network.wireguard,
                 ..known.description.network.clone()
             },
-            data_path: (description.data_path).filter(|_| has_data_paths),
             ..description.clone()
         },
         ..readdressed(known, report, (!is_reached).then_some(spare))
@@ -111,9 +106,6 @@ fn readdressed(known: &Node, report: AddressReport, spare: Option<RaftId>) -> No
 /// Records the volumes that the first list of a daemon lacks. Returns `false` on failure.
 pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
     let state = dispatch.store.stale();
-    if !(state.records_volumes() && state.supports(ClusterFeature::Maintenance)) {
-        return true;
-    }
     let listed = BTreeSet::from_iter(volumes);
     let names = Vec::from_iter(
         state
@@ -147,15 +139,12 @@ pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String])
     redescribe(dispatch, node, change).await
 }
 
-/// Commits the state of a node's network stack. Below its feature level the report is discarded.
+/// Commits the state of a node's network stack.
 pub async fn keep_network_health(
     dispatch: &Dispatch,
     node: NodeId,
     health: &NetworkHealth,
 ) -> bool {
-    if reached(&dispatch.store.stale(), Feature::NetworkHealth).is_err() {
-        return true;
-    }
     let keys = usable_keys(&dispatch.store.stale(), node, &health.keys);
     let short = |text: &str| text[..text.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned();
     let change = |known: &NodeDescription| {
@@ -187,11 +176,8 @@ pub async fn keep_network_health(
     redescribe(dispatch, node, change).await
 }
 
-/// Commits why a node cannot write to its disk. Below its feature level the report is discarded.
+/// Commits why a node cannot write to its disk.
 async fn keep_disk_fault(dispatch: &Dispatch, node: NodeId, fault: &str) -> bool {
-    if reached(&dispatch.store.stale(), Feature::DiskFaults).is_err() {
-        return true;
-    }
     let change = |known: &NodeDescription| NodeDescription {
         disk_fault: fault[..fault.floor_char_boundary(MAX_HEALTH_TEXT)].to_owned(),
         ..known.clone()

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
-use skep_proto::level::Feature;
 use tonic::Status;
 
 use super::Dispatch;
-use crate::plan::level::reached;
 use crate::state::{Answer, ApplyError, Change, State};
 
 /// Maximum length of a name in bytes: more than a registry host, path and tag together.
@@ -53,10 +51,8 @@ pub async fn name_image(
         }
         _ => {}
     }
-    // An older manager would drop `named_by`, and its state would diverge from the others.
-    let known = reached(&state, Feature::WorkersNames).is_ok();
     let image = Image {
-        named_by: known.then_some(worker),
+        named_by: Some(worker),
         ..image
     };
     let response = Answer::Image(image.digest);

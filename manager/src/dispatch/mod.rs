@@ -22,14 +22,11 @@ use tokio::sync::watch;
 
 use crate::leader::{LeaderState, LiveState};
 use crate::raft_store::RaftStore;
-use reports::Reports;
 use views::Views;
 
-#[doc(hidden)]
-pub use crate::compat::in_dispatch::*;
-pub use crate::leader::deadline::session_deadline;
-pub use crate::leader::notify::Notifier;
-pub use crate::leader::reports;
+use crate::leader::deadline::session_deadline;
+use crate::leader::notify::Notifier;
+use crate::leader::reports::Reports;
 pub use assign::assign;
 
 /// The gRPC service for workers. Cheap to clone.

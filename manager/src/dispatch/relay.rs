@@ -14,18 +14,18 @@ use http_body_util::{BodyStream, StreamBody};
 use skep_proto::channel::{self, Connection, Peer};
 use skep_proto::node::Role;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 use tonic::server::NamedService;
-use tonic::{Code, Status};
 
 use crate::leader::LeaderState;
 use crate::peers::Peers;
 use crate::rpc::forward::{FORWARDED_FOR, FORWARDED_NODE, leader_changed, pass_on};
 
 const DISPATCH: &str = "skep.v1.Dispatch";
-/// A leader of an older release rejects this service. Under the usual name it would take a call for the follower's own.
+/// The name of a relayed call. Under the usual one, the leader would take a call for the follower's own.
 const RELAYED: &str = "skep.v1.RelayedDispatch";
 
 type Reply = BoxFuture<'static, Result<Response<Body>, Infallible>>;
@@ -89,16 +89,11 @@ async fn relay(
         response = pass_on(request, leader, &peers) => response,
         () = &mut changed => return leader_changed().into_http(),
     };
-    let mut response = match Status::from_header_map(response.headers()).map(|it| it.code()) {
-        None => response
-            .map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(changed)))),
-        Some(Code::Unimplemented) => {
-            let old =
-                "this manager is not the leader, and the leader's release accepts no relayed calls";
-            Status::unavailable(old).into_http()
-        }
-        Some(_) => return response,
-    };
+    if Status::from_header_map(response.headers()).is_some() {
+        return response;
+    }
+    let mut response =
+        response.map(|body| Body::new(StreamBody::new(BodyStream::new(body).take_until(changed))));
     if let Ok(value) = HeaderValue::from_str(&leader.to_string()) {
         response.headers_mut().insert(channel::LEADER, value);
     }

@@ -2,10 +2,9 @@
 //! generated types.
 
 use std::net::IpAddr;
-use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt};
 use skep_proto::assignment::Report;
 use skep_proto::channel::{self, Connection};
 use skep_proto::ids::NodeId;
@@ -14,6 +13,7 @@ use skep_proto::node::NodeDescription;
 use skep_proto::wire::{self, WireError, WireId};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::describe::Described;
@@ -26,10 +26,9 @@ use crate::images::placement::{Placement, cluster_only};
 use crate::leader::StartReport;
 use crate::leader::live::ClaimVerdict;
 use crate::leader::reports::TaskConditions;
-use crate::leader::{LeaderState, Session};
-use crate::plan::costs;
-use crate::plan::fence;
+use crate::leader::{LeaderState, Session, upgrade};
 use crate::plan::probes::{MemoryPressure, ProbeReport};
+use crate::plan::{costs, fence, level};
 use crate::state::State;
 use crate::state::Stop;
 
@@ -46,13 +45,13 @@ const CHANNEL_CAPACITY: usize = 16;
 /// Limits the leader's memory. An isolated node reports tasks on all others.
 const MAX_PROBED: usize = 256;
 
-type ManagerMessages = Pin<Box<dyn Stream<Item = Result<wire::ManagerMessage, Status>> + Send>>;
+type ManagerMessages = BoxStream<wire::ManagerMessage>;
 
-type WorkerMessages = Pin<Box<dyn Stream<Item = Result<wire::WorkerMessage, Status>> + Send>>;
+type WorkerMessages = Streaming<wire::WorkerMessage>;
 
 impl Dispatch {
     /// Admits a worker, and starts its session.
-    pub(crate) async fn open_session(
+    async fn open_session(
         &self,
         request: Request<WorkerMessages>,
     ) -> Result<Response<ManagerMessages>, Status> {
@@ -66,22 +65,27 @@ impl Dispatch {
             .await
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let known = state.node(node).ok_or_else(removed)?;
-        let has_metadata = wire::has_shutdown_metadata(request.metadata());
         let mut messages = request.into_inner();
         let Greeting {
             description,
             images,
             mut address,
-            shutting_down,
+            shutting_down: is_shutting_down,
             start,
         } = hello(&mut messages).await?;
-        let is_shutting_down = shutting_down || has_metadata;
         address.from = from;
         skep_proto::validate::node_description(&description, Some(&known.description))
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         if let Some(from) = from {
             self.reject_clone(node, from).await?;
         }
+        // The leader waits for the managers to report their levels, and opens no session until then.
+        if let Err(pending) = level::check(&state) {
+            upgrade::record_release(&self.store, known, description.level, &description.engine)
+                .await;
+            return Err(Status::unavailable(pending.to_string()));
+        }
+
         let admission = self.admissions.lock(node).await;
         // Another machine may have opened the session since the first check.
         if from.is_some_and(|from| self.is_alone(node, from) != ClaimVerdict::Yes) {
@@ -108,11 +112,7 @@ impl Dispatch {
             }
             Ok(dispatch.spawn_session(open, term, is_shutting_down, messages))
         });
-        let mut response = Response::new(opened.await.map_err(|_| not_leading())??);
-        if has_metadata {
-            wire::add_shutdown_metadata(response.metadata_mut());
-        }
-        Ok(response)
+        Ok(Response::new(opened.await.map_err(|_| not_leading())??))
     }
 }
 
@@ -122,7 +122,7 @@ impl wire::dispatch_server::Dispatch for Dispatch {
         &self,
         request: Request<Streaming<wire::WorkerMessage>>,
     ) -> Result<Response<ManagerMessages>, Status> {
-        self.open_session(request.map(StreamExt::boxed)).await
+        self.open_session(request).await
     }
 
     async fn holders(
@@ -421,11 +421,9 @@ fn welcome(state: &State, session: u64, shutdown_accepted: bool) -> wire::Manage
         down_after_ms: millis(spec.down_after),
         managers: Some(managers(&session::managers(state))),
         shutdown_accepted,
-        ..Default::default()
     };
     wire::ManagerMessage {
         message: Some(wire::manager_message::Message::Welcome(welcome)),
-        ..Default::default()
     }
 }
 
@@ -558,7 +556,6 @@ fn message(outgoing: ToWorker) -> wire::ManagerMessage {
         ToWorker::Drill { fault, freeze } => Message::Drill(wire::DrillOrder {
             fault: fault.as_ref().map(wire::DrillFault::from),
             freeze,
-            ..Default::default()
         }),
         ToWorker::Managers(known) => Message::Managers(managers(&known)),
         ToWorker::Place(place) => Message::Place(wire::Place::from(place)),
@@ -566,12 +563,10 @@ fn message(outgoing: ToWorker) -> wire::ManagerMessage {
         ToWorker::Encryption(policy) => Message::Encryption((&policy).into()),
         ToWorker::BeatAck(silent) => Message::BeatAck(wire::BeatAck {
             silent_nodes: silent.iter().map(|node| node.to_bytes()).collect(),
-            ..Default::default()
         }),
         ToWorker::Committed(number) => Message::ReportCommitted(wire::ReportCommitted { number }),
     };
     wire::ManagerMessage {
         message: Some(message),
-        ..Default::default()
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use skep_proto::drill::{Drill, DrillKind, LABEL};
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::Feature;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
@@ -13,6 +12,7 @@ use super::{
 };
 use crate::plan::costs::{self, Cost, Facts, Kind, below_minimum, lost_quorum};
 use crate::plan::drain::unschedulable_after_drain;
+use crate::plan::level;
 use crate::plan::stop::{Guard, Purpose};
 use crate::plan::{
     fence, node_loss, nodes, predict_loss, preempt, service_summary, stateful, volumes,
@@ -233,17 +233,7 @@ impl DrillPlanner<'_> {
                 node.status.state
             ));
         }
-        let lacking = self
-            .variant
-            .feature()
-            .filter(|feature| node.description.level < feature.level());
-        if !node.description.knows(Feature::Drills) || lacking.is_some() {
-            let release = &node.description.engine;
-            let drills = lacking.map_or_else(|| "drills".to_owned(), |feature| feature.to_string());
-            found.push(format!(
-                "{host} runs release {release}, which does not support {drills}: upgrade it to this release first"
-            ));
-        }
+        found.extend(level::outdated_reason(node));
         if never(node.spec.labels.get(LABEL)) {
             found.push(format!("{host} has the label {LABEL}=never"));
         }

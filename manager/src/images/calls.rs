@@ -92,12 +92,7 @@ impl ImageCalls {
         let task = wire::AssignedTask::from(&task).encode_to_vec();
 
         let mut client = NodeImagesClient::new(self.nodes.open(pull.node).await?);
-        client
-            .pull_image(wire::PullImageRequest {
-                task,
-                ..Default::default()
-            })
-            .await?;
+        client.pull_image(wire::PullImageRequest { task }).await?;
         Ok(Output::Nothing)
     }
 

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::image::{BUILT_IN, Digest};
-use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::option::wants_spare_image;
 use skep_proto::task::TaskState;
 
+use crate::plan::level;
 pub(crate) use crate::plan::own_images::cluster_only;
 use crate::plan::{Liveness, SessionState, filter};
 use crate::state::State;
@@ -148,7 +148,7 @@ impl Placement<'_> {
         let can_fetch = |node: &Node| {
             let heard = self.seen.nodes.get(&node.id);
             heard.is_some_and(|it| it.session == SessionState::Open)
-                && node.description.level >= Feature::ImageCopies.level()
+                && !level::is_outdated(node)
                 && attempt(node.id) != Some(Attempt::Failed)
         };
         let busy = self.with_tasks();
@@ -202,7 +202,7 @@ mod tests {
         let (mut seen, mut changes) = (Liveness::default(), Vec::new());
         for (id, marks) in &nodes {
             let mut node = builders::node(*id);
-            node.description.level = if marks.contains('o') { 5 } else { 6 };
+            node.description.level = if marks.contains('o') { 8 } else { 9 };
             if marks.contains('d') {
                 node.spec.availability = Availability::Drain;
             }

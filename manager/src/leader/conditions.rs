@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -52,7 +51,7 @@ pub(super) fn decide(
     memory: &mut Memory,
     decisions: &mut Decisions,
 ) {
-    if may_scan && state.supports(ClusterFeature::Conditions) {
+    if may_scan {
         scan(state, observed, memory, decisions);
     }
     for service in &memory.inspected {

@@ -8,7 +8,7 @@ use skep_proto::wire;
 use skep_proto::wire::reachability_client::ReachabilityClient;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 
 use crate::leader::hand_over::ConnectBack;
 use crate::peers::Peers;
@@ -53,7 +53,6 @@ pub async fn request(peers: Peers, follower: SocketAddr) -> ConnectBack {
     {
         Ok(Ok(response)) if response.get_ref().connected => ConnectBack::Connected,
         Ok(Ok(_)) => ConnectBack::Failed,
-        Ok(Err(status)) if status.code() == Code::Unimplemented => ConnectBack::Unsupported,
         Ok(Err(_)) | Err(_) => ConnectBack::NoResponse,
     }
 }

@@ -59,7 +59,7 @@ impl Monitor {
             let can_elect = followers.len() > voters / 2;
             while transfers.try_join_next().is_some() {}
             if let Some(Ok(results)) = checks.try_join_next()
-                && hand_over.checked((&results, voters), now, down_after)
+                && hand_over.checked((&results, voters), now)
             {
                 transfers.spawn(self.transfer("the other managers cannot connect to this one"));
             }

@@ -23,8 +23,6 @@ pub enum ConnectBack {
     Connected,
     /// It could not.
     Failed,
-    /// Its release cannot be asked.
-    Unsupported,
     /// It did not say.
     NoResponse,
 }
@@ -72,20 +70,10 @@ impl HandOver {
     }
 
     /// Records the followers' results. Returns whether to transfer leadership.
-    pub fn checked(
-        &mut self,
-        (results, voters): (&[ConnectBack], usize),
-        now: Instant,
-        down_after: Duration,
-    ) -> bool {
+    pub fn checked(&mut self, (results, voters): (&[ConnectBack], usize), now: Instant) -> bool {
         self.checked = Some(now);
         let count = |result| results.iter().filter(|it| **it == result).count();
-        let mut failed = count(ConnectBack::Failed);
-        // For an older release, a long silence is the only evidence.
-        if self.silent_since.is_some_and(|at| now >= at + down_after) {
-            failed += count(ConnectBack::Unsupported);
-        }
-        if failed <= voters / 2 {
+        if count(ConnectBack::Failed) <= voters / 2 {
             self.failures = 0;
             if count(ConnectBack::Connected) >= voters / 2 {
                 self.transferred = None;
@@ -104,7 +92,7 @@ impl HandOver {
 
 #[cfg(test)]
 mod tests {
-    use super::ConnectBack::{Connected, Failed, NoResponse, Unsupported};
+    use super::ConnectBack::{Connected, Failed, NoResponse};
     use super::*;
 
     const DOWN_AFTER: Duration = Duration::from_secs(3);
@@ -115,14 +103,14 @@ mod tests {
         let transfers = |second: &u64| {
             let now = start + Duration::from_secs(*second);
             leader.observe((silent, voters), now, DOWN_AFTER);
-            leader.checked((results, voters), now, DOWN_AFTER)
+            leader.checked((results, voters), now)
         };
         (0..60).filter(transfers).collect()
     }
 
     #[test]
     fn leadership_moves_only_if_those_who_cannot_connect_can_elect_another() {
-        let cases: [(&[ConnectBack], usize, usize, &[u64]); 10] = [
+        let cases: [(&[ConnectBack], usize, usize, &[u64]); 8] = [
             (&[Failed, Failed], 2, 3, &[1, 31]),
             (&[Failed, Failed], 0, 3, &[1, 31]),
             (&[Failed, Connected], 1, 3, &[]),
@@ -131,8 +119,6 @@ mod tests {
             (&[Failed], 1, 2, &[]),
             (&[Failed, Failed, Failed, Connected], 0, 5, &[1, 31]),
             (&[Failed, Failed, Connected, Connected], 0, 5, &[]),
-            (&[Unsupported, Failed], 2, 3, &[4, 34]),
-            (&[Unsupported, Unsupported], 0, 3, &[]),
         ];
         for (results, silent, voters, expected) in cases {
             assert_eq!(transfers(results, silent, voters), expected, "{results:?}");
@@ -143,7 +129,7 @@ mod tests {
     fn a_leader_that_was_reachable_again_transfers_without_the_delay() {
         let (mut leader, now) = (HandOver::default(), Instant::now());
         let checks = [Failed, Connected, Failed, Failed, Connected, Failed, Failed];
-        let transfers = checks.map(|it| leader.checked((&[it, it], 3), now, DOWN_AFTER));
+        let transfers = checks.map(|it| leader.checked((&[it, it], 3), now));
         assert_eq!(transfers, [false, false, false, true, false, false, true]);
     }
 

@@ -18,8 +18,6 @@ use skep_proto::time::ClusterTime;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-#[doc(hidden)]
-pub use crate::compat::in_leader_live::*;
 use crate::decision::LeaderView;
 use crate::images::calls::ImageCopies;
 use crate::plan::encryption::EncryptionReports;

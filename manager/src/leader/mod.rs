@@ -18,10 +18,11 @@ pub(crate) mod notify;
 pub mod reports;
 mod runner;
 pub(crate) mod serving;
+pub(crate) mod upgrade;
 
-use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+use skep_proto::ids::NodeId;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -34,33 +35,16 @@ use crate::streams::NodeChannels;
 use notify::Notifier;
 use reports::ReportBatcher;
 
-#[doc(hidden)]
-pub use crate::compat::in_leader::*;
+pub use crate::leader_state::LeaderState;
 pub(crate) use live::StartReport;
 pub use live::{LiveState, RESTART_GRACE, Session};
 
 /// A smaller step of the wall clock delays a scheduled job by no more than that.
 const MIN_CLOCK_STEP: Duration = Duration::from_millis(20);
 
-/// The current leader, as known to this manager.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum LeaderState {
-    /// This manager is the leader.
-    Leading {
-        /// Raft term.
-        term: u64,
-    },
-    /// Another manager is the leader.
-    Following {
-        /// The address of the leader's manager endpoint.
-        leader: SocketAddr,
-    },
-    /// There is no leader, or it is not known.
-    Unknown,
-}
-
 /// What the leader's tasks need.
 pub(crate) struct Scope {
+    pub(crate) node: NodeId,
     pub(crate) store: RaftStore,
     pub(crate) consensus: Consensus<State>,
     pub(crate) live: LiveState,
@@ -90,8 +74,12 @@ impl Scope {
             let term = leader_state.borrow_and_update().clone();
             tracing::info!(?term, "this manager leads");
 
-            // Apply everything committed earlier before any task reads the state.
-            if self.store.read().await.is_ok() {
+            let is_ready = tokio::select! {
+                is_ready = self.prepare() => is_ready,
+                _ = leader_state.wait_for(|state| *state != term) => false,
+                () = stop.cancelled() => return,
+            };
+            if is_ready {
                 let scope = stop.child_token();
                 let mut tasks = self.start(&scope);
                 tokio::select! {
@@ -106,6 +94,15 @@ impl Scope {
             }
             tracing::info!("leader tasks stopped");
         }
+    }
+
+    /// Applies everything committed earlier and upgrades it, before any task reads the state. Returns `false` without a quorum.
+    async fn prepare(&self) -> bool {
+        if self.store.read().await.is_err() {
+            return false;
+        }
+        upgrade::run(&self.store, self.node).await;
+        true
     }
 
     fn start(&self, scope: &CancellationToken) -> JoinSet<()> {

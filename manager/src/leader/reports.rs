@@ -6,8 +6,6 @@ use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::task::{TaskCondition, TaskStatus};
 use tokio::sync::{mpsc, oneshot};
 
-#[doc(hidden)]
-pub use crate::compat::in_dispatch_reports::*;
 use crate::raft_store::RaftStore;
 use crate::state::{Change, Entry, LogEntry, State};
 
@@ -25,7 +23,7 @@ pub(crate) type TaskConditions = BTreeMap<TaskId, TaskCondition>;
 struct PendingReport {
     node: NodeId,
     tasks: Vec<(TaskId, TaskStatus)>,
-    /// `None` from a node below level 9.
+    /// `None` from an outdated worker, which states them only in sentences.
     conditions: Option<TaskConditions>,
     committed: oneshot::Sender<()>,
 }
@@ -50,11 +48,7 @@ pub fn channel() -> (Reports, ReportBatcher) {
 impl Reports {
     /// Submits a report of `node` and waits until it is committed. Returns `false` if the commit is not confirmed; the
     /// worker then reports again.
-    pub async fn commit(&self, node: NodeId, tasks: Vec<(TaskId, TaskStatus)>) -> bool {
-        self.commit_with(node, tasks, None).await
-    }
-
-    pub(crate) async fn commit_with(
+    pub(crate) async fn commit(
         &self,
         node: NodeId,
         tasks: Vec<(TaskId, TaskStatus)>,

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
 use skep_proto::task::Task;
 
@@ -21,9 +20,6 @@ const MAX_SILENT_NODES: usize = 256;
 
 /// Returns the nodes that peers are to be asked about.
 pub(crate) fn silent_nodes(state: &State, observed: &Observations) -> Vec<NodeId> {
-    if !state.supports(ClusterFeature::ServingNodes) {
-        return Vec::new();
-    }
     let recorded = state.serving_nodes().map(|(node, _)| node);
     let others = observed.unresponsive.keys().copied().filter(|node| {
         is_silent(observed, *node) && !state.is_down(*node) && state.serving_since(*node).is_none()

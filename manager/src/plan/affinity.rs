@@ -344,9 +344,10 @@ pub(super) fn enforce(draft: &mut Draft<'_>, misplaced: Option<&Misplaced>) {
 
 /// Has a task replaced on another node, in the update order of its service.
 fn move_away(draft: &mut Draft<'_>, task: &Task) {
-    let service = draft.state.service(task.service).filter(|service| {
-        task.status.state == TaskState::Running && moves_start_first(&draft.state, service)
-    });
+    let service = draft
+        .state
+        .service(task.service)
+        .filter(|service| task.status.state == TaskState::Running && moves_start_first(service));
     let Some(mut service) = service.map(|service| Service::clone(service)) else {
         return orchestrate::end(draft, task.id);
     };

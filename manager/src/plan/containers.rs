@@ -8,22 +8,17 @@ use std::sync::Arc;
 
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
-use skep_proto::level::Feature;
 use skep_proto::network::Network;
 
 use super::address;
 use super::deallocate::{Acknowledged, waited_for};
 use super::draft::Draft;
-use super::level::{FeatureUnavailable, reached};
 use super::liveness::Liveness;
 use crate::state::{Change, Holder, State};
 
 /// Why a container cannot be attached.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum AttachError {
-    /// A manager is too old.
-    #[error(transparent)]
-    Level(#[from] FeatureUnavailable),
     /// The network is only for services.
     #[error(
         "network {0} is not attachable; create it with --attachable, or with attachable: true in its stack file"
@@ -66,8 +61,7 @@ pub struct AttachRequest {
 ///
 /// # Errors
 /// Says why not.
-pub fn check_attachable(state: &State, network: &Network) -> Result<(), AttachError> {
-    reached(state, Feature::AttachableNetworks)?;
+pub fn check_attachable(network: &Network) -> Result<(), AttachError> {
     match network.spec.attachable {
         true => Ok(()),
         false => Err(AttachError::NotAttachable(network.spec.name.clone())),
@@ -84,7 +78,7 @@ pub fn attach(
     network: &Network,
     request: AttachRequest,
 ) -> Result<Vec<Change>, AttachError> {
-    check_attachable(state, network)?;
+    check_attachable(network)?;
     let name = || network.spec.name.clone();
     let encrypts = state
         .node(request.node)

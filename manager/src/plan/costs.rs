@@ -15,7 +15,7 @@ use skep_proto::task::Task;
 
 use super::Liveness;
 use super::stop::Conditions;
-use crate::raft_store::Voters;
+use crate::plan::Voters;
 use crate::state::{State, Stop};
 pub(crate) use cluster::lost_quorum;
 pub(crate) use services::{below_minimum, serving_slots};

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node};
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::time::ClusterTime;
 
 use super::stop::{Conditions, Guard, Purpose, Refusal};
-use super::{Ids, Liveness, plan, preempt};
-#[doc(hidden)]
-pub use crate::compat::in_plan_drain::*;
+use super::{Ids, Inputs, Liveness, Scope, preempt};
 use crate::state::{Change, Entry, State};
 
 /// Enough passes to move a node's tasks; any task still unplaced after them counts as unschedulable.
@@ -97,7 +95,7 @@ fn is_live(task: &Task) -> bool {
 fn planned(mut copy: State, seen: &Liveness, now: ClusterTime) -> State {
     let mut ids = Ids::new(0);
     for _ in 0..MAX_PASSES {
-        let mut pass = plan(&copy, seen, now, WallTime::default(), &mut ids);
+        let mut pass = super::pass(Scope::Marked, &copy, Inputs::at(now, seen), &mut ids);
         if pass.changes.is_empty() {
             pass.changes = preempt::awaited_stops(&copy);
         }

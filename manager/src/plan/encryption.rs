@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 
 use skep_proto::encryption::{EncryptionReport, EncryptionStage};
 use skep_proto::ids::NodeId;
-use skep_proto::level::{ClusterFeature, FIRST};
 use skep_proto::network::KeySlot;
 use skep_proto::node::Node;
 use skep_proto::spec::Protocol;
 
+use crate::state::legacy::Release;
 use crate::state::{EncryptionSetting, Operation, State};
 
 /// The number of nodes that a message names.
@@ -30,27 +30,21 @@ pub(crate) enum CannotEncrypt {
 }
 
 impl CannotEncrypt {
-    /// Returns the reason for a node that supports the feature level `level`, if there is one.
-    pub(crate) fn of(level: u32, has_wireguard: bool) -> Option<Self> {
-        if level < ClusterFeature::Encryption.level() {
-            return Some(Self::Release);
-        }
-        (!has_wireguard).then_some(Self::Kernel)
-    }
-
     /// A node that has never had a session has not said what it can do.
     pub(crate) fn of_node(node: &Node) -> Option<Self> {
-        let description = &node.description;
-        Self::of(description.level, description.network.wireguard)
-            .filter(|_| !description.os.is_empty())
+        if node.description.os.is_empty() {
+            return None;
+        }
+        if !Release::of(node).encrypts_all_traffic() {
+            return Some(Self::Release);
+        }
+        (!node.description.network.wireguard).then_some(Self::Kernel)
     }
 }
 
 /// Why the setting cannot be changed.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    #[error("{0}")]
-    Level(String),
     #[error("cannot encrypt the traffic between nodes, because not every node can:\n  {}", .0.join("\n  "))]
     Nodes(Vec<String>),
     #[error(
@@ -68,12 +62,6 @@ pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Operation>,
     }
 
     if enabled {
-        let level = state
-            .cluster()
-            .map_or(FIRST, |cluster| cluster.feature_level);
-        ClusterFeature::Encryption
-            .require(level)
-            .map_err(Refusal::Level)?;
         check_nodes(state)?;
         check_ports(state)?;
     }

@@ -9,18 +9,16 @@ use std::sync::Arc;
 use skep_proto::expand::has_templates;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
-use skep_proto::level::{ClusterFeature, Feature, KNOWN};
-use skep_proto::network::Predefined;
+use skep_proto::level::MINIMUM_VERSION;
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::option::secret_env;
 use skep_proto::resources::Resources;
 use skep_proto::service::{PortBinding, Service};
-use skep_proto::spec::{Mount, MountSource, Platform, PublishMode, TaskSpec};
+use skep_proto::spec::{MountSource, Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
 use super::affinity::{self, Rules};
 use super::encryption::CannotEncrypt;
-use super::{volume_move, volumes};
+use super::{level, volume_move, volumes};
 use crate::state::{State, slot_volumes, uses};
 
 /// Why a node cannot take a task, in the order in which the filters run.
@@ -36,10 +34,8 @@ pub enum Unfit {
     DiskFault,
     /// Its machine lacks something that every container needs.
     NoContainers,
-    /// Its release lacks a feature that the task needs.
-    Release(Feature),
-    /// The same, for a feature of level 7 or later.
-    Lacks(ClusterFeature),
+    /// Its release is older than the oldest supported one.
+    Outdated,
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
     NoWireguard,
     /// This constraint is not met.
@@ -87,8 +83,7 @@ impl Unfit {
             Self::NetworkFault => "network fault".to_owned(),
             Self::DiskFault => "disk fault".to_owned(),
             Self::NoContainers => HostProblem::Containers.to_string(),
-            Self::Release(feature) => format!("release lacks {feature}"),
-            Self::Lacks(feature) => format!("release lacks {feature}"),
+            Self::Outdated => format!("upgrade to skep {MINIMUM_VERSION} or later needed"),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -135,7 +130,6 @@ pub(super) fn unfit_alone(
 ) -> Option<Unfit> {
     unready(node)
         .next()
-        .or_else(|| too_old(state, spec, node))
         .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| volumes::lacks_driver(state, spec, node))
@@ -173,7 +167,6 @@ pub(crate) fn all_unfit(
     node: &Node,
 ) -> Vec<Unfit> {
     let mut found: Vec<Unfit> = unready(node).collect();
-    found.extend(too_old(state, spec, node));
     found.extend(cannot_encrypt(state, spec, node));
     found.extend(unmet(spec, node).map(Unfit::Constraint));
     found.extend(wrong_platform(spec, node));
@@ -201,66 +194,16 @@ fn unready(node: &Node) -> impl Iterator<Item = Unfit> {
     let unable = labels
         .contains_key(HostProblem::Containers.label())
         .then_some(Unfit::NoContainers);
-    [down, idle, broken, hung, unable].into_iter().flatten()
-}
-
-/// A release that would run the task without a part of its spec, or with templates as they are written. What runs
-/// already is left alone.
-fn too_old(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
-    if node.description.level >= KNOWN {
-        return None;
-    }
-    let needs = |feature| match feature {
-        Feature::Files => uses(spec).next().is_some(),
-        Feature::TmpfsOptions => spec.container.mounts.iter().any(Mount::has_tmpfs_options),
-        Feature::LogDrivers => spec.log.as_ref().is_some_and(|it| it.is_extended()),
-        Feature::HostGateway => spec.container.uses_host_gateway(),
-        Feature::Fencing => spec.fenced,
-        Feature::Isolation => spec.container.uses_isolation(),
-        Feature::NetworkModes => Predefined::of_task(spec).is_some(),
-        _ => templated(state, spec),
-    };
-    let mut all = [
-        Feature::Files,
-        Feature::Templates,
-        Feature::Fencing,
-        Feature::TmpfsOptions,
-        Feature::NetworkModes,
-        Feature::LogDrivers,
-        Feature::HostGateway,
-        Feature::Isolation,
-    ]
-    .into_iter();
-    let missing = all.find(|feature| !node.description.knows(*feature) && needs(*feature));
-    let container = &spec.container;
-    let later = [
-        (
-            ClusterFeature::Days,
-            spec.log.as_ref().is_some_and(|log| log.has_days()),
-        ),
-        (
-            ClusterFeature::SecretVariables,
-            secret_env::variables(container).next().is_some(),
-        ),
-        (
-            ClusterFeature::SecurityProfiles,
-            skep_proto::spec::profiles::has_custom(container),
-        ),
-    ];
-    let lacked = later
+    let outdated = level::is_outdated(node).then_some(Unfit::Outdated);
+    [down, idle, broken, hung, unable, outdated]
         .into_iter()
-        .find(|(it, is_used)| *is_used && node.description.level < it.level());
-    missing
-        .map(Unfit::Release)
-        .or(lacked.map(|it| Unfit::Lacks(it.0)))
+        .flatten()
 }
 
 fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     if state.encryption().stage.sends_encrypted() {
-        return CannotEncrypt::of_node(node).map(|reason| match reason {
-            CannotEncrypt::Release => Unfit::Lacks(ClusterFeature::Encryption),
-            CannotEncrypt::Kernel => Unfit::NoWireguard,
-        });
+        let reason = CannotEncrypt::of_node(node);
+        return (reason == Some(CannotEncrypt::Kernel)).then_some(Unfit::NoWireguard);
     }
     let mut networks = spec.networks.iter();
     lacks_encryption(node).filter(|_| networks.any(|used| state.is_encrypted(used.network)))
@@ -268,10 +211,7 @@ fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> 
 
 /// Returns why a node cannot run tasks on encrypted networks, if so.
 pub fn lacks_encryption(node: &Node) -> Option<Unfit> {
-    match node.description.knows(Feature::EncryptedNetworks) {
-        true => (!node.description.network.wireguard).then_some(Unfit::NoWireguard),
-        false => Some(Unfit::Release(Feature::EncryptedNetworks)),
-    }
+    (!node.description.network.wireguard).then_some(Unfit::NoWireguard)
 }
 
 /// Whether this spec uses templates that are expanded for each task.

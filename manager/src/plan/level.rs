@@ -1,64 +1,97 @@
-//! Raises the cluster's feature level once all managers support a higher one, and rejects features above the current
-//! level. Pure.
+//! The feature levels of the cluster and of its nodes: when the cluster's level rises, and which nodes are too old. Pure.
 
 use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
-use skep_proto::level::{FIRST, Feature, KNOWN};
+use skep_proto::level::{KNOWN, MINIMUM, MINIMUM_VERSION};
 use skep_proto::node::Node;
+use skep_proto::option::VolumeLoss;
 
 use super::draft::Draft;
-#[doc(hidden)]
-pub use crate::compat::in_plan_level::*;
-use crate::state::{Change, State};
+use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation};
 
-/// Why a feature is not available yet.
+/// Why a state that an old release has stored cannot be changed yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum FeatureUnavailable {
-    /// Some managers do not support it.
+pub enum UpgradePending {
+    /// These managers would misread what this release writes, or have not reported otherwise.
     #[error(
-        "{feature} need feature level {level}, and the cluster is at {at}: {managers} run a release that does not \
-         support it; upgrade them to this release and try again"
+        "the cluster accepts no changes until all managers run skep {MINIMUM_VERSION} or later: upgrade and start {}",
+        .0.join(", ")
     )]
-    Managers {
-        /// The feature.
-        feature: Feature,
-        /// The level that it requires.
-        level: u32,
-        /// The cluster's current level.
-        at: u32,
-        /// The outdated managers, with their releases.
-        managers: String,
-    },
-    /// All managers support it, and the level is about to be raised.
-    #[error(
-        "{0} will be available in a moment, once the cluster's feature level has been raised; try again"
-    )]
-    Soon(Feature),
+    Managers(Vec<String>),
+    /// The leader is about to upgrade the state.
+    #[error("the cluster's state is being upgraded; try again")]
+    Soon,
 }
 
-/// Checks that `state` has reached the level of `feature`.
+/// Checks that this release may change `state`. An empty state needs no upgrade.
 ///
 /// # Errors
-/// Fails with the reason why it has not.
-pub fn reached(state: &State, feature: Feature) -> Result<(), FeatureUnavailable> {
-    let at = state.cluster().map_or(FIRST, |it| it.feature_level);
-    let level = feature.level();
-    if at >= level {
+/// Fails until the entry of [`upgrade`] has been applied.
+pub fn check(state: &State) -> Result<(), UpgradePending> {
+    let is_current =
+        |cluster: &Arc<Cluster>| cluster.feature_level >= MINIMUM && state.records_volumes();
+    if state.cluster().is_none_or(is_current) {
         return Ok(());
     }
+
     let old = state
         .voices()
-        .filter(|node| !node.description.knows(feature));
-    let old: Vec<String> = old.map(|node| name(node)).collect();
+        .filter(|node| !node.description.is_supported());
+    let old = Vec::from_iter(old.map(|node| name_with_release(node)));
     if old.is_empty() {
-        return Err(FeatureUnavailable::Soon(feature));
+        Err(UpgradePending::Soon)
+    } else {
+        Err(UpgradePending::Managers(old))
     }
-    Err(FeatureUnavailable::Managers {
-        feature,
-        level,
-        at,
-        managers: old.join(", "),
+}
+
+/// Returns the entry that brings the state of an old release to a supported level, once all managers can read it.
+pub fn upgrade(state: &State) -> Option<LogEntry> {
+    if check(state) != Err(UpgradePending::Soon) {
+        return None;
+    }
+    let entry = Entry {
+        atomic: true,
+        changes: Vec::from_iter(raised(state)),
+        ..Entry::default()
+    };
+    Some(LogEntry::new(entry, migrations(state)))
+}
+
+/// Returns the operations that go with raising the level of `state` to a supported one.
+pub(crate) fn migrations(state: &State) -> Vec<Operation> {
+    // A new cluster records its volumes from the start, so this one keeps its behaviour when a node is lost.
+    let enable = VolumeOperation::Enable(Some(VolumeLoss::Empty));
+    Vec::from_iter((!state.records_volumes()).then(|| enable.into()))
+}
+
+pub(super) fn raise(draft: &mut Draft<'_>) {
+    if let Some(change) = raised(&draft.state) {
+        draft.change(change);
+    }
+}
+
+/// Returns the change to the highest level that all managers support. The level never goes down: once it is raised, a
+/// manager with a lower level cannot join.
+fn raised(state: &State) -> Option<Change> {
+    let cluster = state
+        .cluster()
+        .filter(|cluster| cluster.feature_level < KNOWN)?;
+    let levels = state.voices().map(|node| node.description.level);
+    let feature_level = levels.min()?.min(KNOWN);
+    (feature_level > cluster.feature_level).then(|| {
+        Change::PutCluster(Arc::new(Cluster {
+            feature_level,
+            ..Cluster::clone(cluster)
+        }))
+    })
+}
+
+/// Returns why a node that supports only `level` cannot join a cluster, if so.
+pub fn too_old_to_join(level: u32) -> Option<String> {
+    (level < MINIMUM).then(|| {
+        format!("the skep release on that node is too old for this cluster: upgrade it to skep {MINIMUM_VERSION} or later")
     })
 }
 
@@ -66,35 +99,32 @@ pub fn reached(state: &State, feature: Feature) -> Result<(), FeatureUnavailable
 /// first change that it does not understand.
 pub fn too_old_to_manage(cluster: &Cluster, level: u32) -> Option<String> {
     let at = cluster.feature_level;
-    (level.max(FIRST) < at).then(|| {
-        format!(
-            "the cluster is at feature level {at}, but the skep release on that node supports at most {}: it can \
-             be a worker; to make it a manager, first upgrade it to the release of the other managers",
-            level.max(FIRST)
-        )
+    too_old_to_join(level).or_else(|| {
+        (level < at).then(|| {
+            format!(
+                "the cluster is at feature level {at}, but the skep release on that node supports at most {level}: it can \
+                 be a worker; to make it a manager, first upgrade it to the release of the other managers"
+            )
+        })
     })
 }
 
-/// The level never goes down: once it is raised, a manager with a lower level cannot join.
-pub(super) fn raise(draft: &mut Draft<'_>) {
-    let Some(cluster) = draft.state.cluster().cloned() else {
-        return;
-    };
-    if cluster.feature_level >= KNOWN {
-        return;
-    }
-    let level_of = |node: &Arc<Node>| node.description.level.max(FIRST);
-    let all = draft.state.voices().map(level_of).min();
-    let level = all.unwrap_or(FIRST).min(KNOWN);
-    if level > cluster.feature_level {
-        draft.change(Change::PutCluster(Arc::new(Cluster {
-            feature_level: level,
-            ..Cluster::clone(&cluster)
-        })));
-    }
+/// Whether a node is known to run a release below the minimum. It keeps its session and its tasks, and gets no new work.
+pub(crate) fn is_outdated(node: &Node) -> bool {
+    let description = &node.description;
+    // The first release reports its version, but no level.
+    let has_reported = description.level > 0 || !description.engine.is_empty();
+    has_reported && !description.is_supported()
 }
 
-fn name(node: &Node) -> String {
+/// Returns the refusal for work on a node that [`is_outdated`].
+pub(crate) fn outdated_reason(node: &Node) -> Option<String> {
+    let host = &node.description.hostname;
+    is_outdated(node)
+        .then(|| format!("node {host} runs a release older than {MINIMUM_VERSION}; upgrade it"))
+}
+
+fn name_with_release(node: &Node) -> String {
     let description = &node.description;
     let release = match description.engine.as_str() {
         "" => "not heard of yet",

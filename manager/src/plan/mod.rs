@@ -29,6 +29,7 @@ mod job;
 pub mod level;
 mod liveness;
 pub(crate) mod node_loss;
+mod node_view;
 pub(crate) mod nodes;
 mod orchestrate;
 mod outcome;
@@ -47,6 +48,7 @@ mod restart;
 mod returning;
 pub mod rotation;
 pub(crate) mod routes;
+pub(crate) mod runs;
 pub(crate) mod scale_down;
 mod shutdown;
 pub(crate) mod silent_peers;
@@ -57,6 +59,7 @@ mod summary;
 mod update;
 pub mod volume_move;
 pub mod volumes;
+mod voters;
 pub mod why;
 
 use std::collections::BTreeSet;
@@ -69,14 +72,13 @@ use draft::Draft;
 use routes::ProxyReports;
 use stop::Conditions;
 
-#[doc(hidden)]
-pub use crate::compat::in_plan::*;
 pub use affinity::check as check_affinity;
 pub use filter::{lacks_encryption, no_suitable_node, templated};
 pub(crate) use heard::LastHeard;
 pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};
 pub(crate) use liveness::{RESTART_GRACE, Unresponsive, UnresponsiveNodes};
+pub(crate) use node_view::node_view;
 pub(crate) use outcome::confirmed_outcome;
 pub use outcome::outcome;
 pub use pool::{NetworkError, new_network};
@@ -91,6 +93,7 @@ pub use update::{
     waits_again, waits_for, with_canary,
 };
 pub(crate) use update::{condition_after, resumed_in};
+pub use voters::Voters;
 
 /// Maximum size of an entry in bytes. A pass is truncated there and another follows.
 pub const MAX_ENTRY_BYTES: usize = skep_proto::limits::CHANGE.max;

@@ -6,26 +6,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::Feature;
-use skep_proto::node::{Node, NodeState, PACED_SUFFIX, Role};
+use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::time::ClusterTime;
 
-use super::level;
 use crate::state::State;
 
 /// Time without a heartbeat after which a node is down, if the state has no cluster object.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 
 /// The explanation in the status of a node whose tasks wait for their turn.
-pub(super) fn reason(state: &State) -> &'static str {
-    match level::reached(state, Feature::PacedNodes) {
-        Ok(()) => {
-            "more than half of the workers stopped responding at once, which suggests a network fault: their tasks \
-             are replaced one node at a time"
-        }
-        Err(_) => PACED_SUFFIX,
-    }
-}
+pub(super) const REASON: &str = "more than half of the workers stopped responding at once, which suggests a network fault: \
+    their tasks are replaced one node at a time";
 
 /// Returns how long a node must be silent to be down. This is also the window in which failures count as simultaneous,
 /// and the interval between the nodes' turns.

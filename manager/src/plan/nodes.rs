@@ -301,11 +301,7 @@ fn evict_from_down_node(
     }
     if waits && !node.status.paced {
         let status = NodeStatus {
-            message: format!(
-                "{}; {}",
-                node.status.message,
-                node_loss::reason(&draft.state)
-            ),
+            message: format!("{}; {}", node.status.message, node_loss::REASON),
             paced: true,
             ..node.status.clone()
         };

@@ -169,7 +169,7 @@ fn allocate_from(
     if !spec.ingress {
         return in_order().find(free).ok_or(empty);
     }
-    // A node of an older release routes this whole subnet to containers, which must not cut it off from other hosts.
+    // An outdated worker may route this whole subnet to containers, which must not cut it off from other hosts.
     // If a node routes the whole pool, for example through a VPN, ports are published anyway.
     let unheld = |range: &Ipv4Net| free_of_networks(state, *range).is_ok();
     let apart = |range: &Ipv4Net| !beside_nodes(state, *range);

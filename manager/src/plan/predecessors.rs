@@ -13,7 +13,7 @@ pub(super) fn wait_reason(state: &State, spec: &TaskSpec, task: &Task) -> Option
     if spec.container.mounts.is_empty() {
         return None;
     }
-    if let Some(reason) = crate::runs::wait_reason(state, task) {
+    if let Some(reason) = super::runs::wait_reason(state, task) {
         return Some(reason);
     }
 

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::time::ClusterTime;
 
@@ -79,16 +78,13 @@ impl Pulls {
         self.asked.into_inner()
     }
 
-    /// Returns `None` for a pull that has not started. A node of an older release cannot be asked, and pulls later.
+    /// Returns `None` for a pull that has not started.
     pub(super) fn ask(
         &self,
         service: ServiceId,
         template: u64,
         node: &Node,
     ) -> Option<&PullProgress> {
-        if node.description.level < ClusterFeature::ImagePulls.level() {
-            return Some(&PullProgress::Done);
-        }
         let pull = Pull {
             service,
             template,

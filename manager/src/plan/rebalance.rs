@@ -18,8 +18,6 @@ use super::draft::Draft;
 use super::{filter, orchestrate};
 use crate::state::{Change, Serving, State};
 
-#[doc(hidden)]
-pub use crate::compat::in_plan_rebalance::*;
 pub use moves::{MAX_MOVES, RebalanceScope, blocked, moves, obstacle};
 pub(crate) use moves::{NoMove, move_off};
 

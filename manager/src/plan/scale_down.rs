@@ -10,7 +10,6 @@ use std::sync::Arc;
 use skep_proto::constraint::Key;
 use skep_proto::expand;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
@@ -18,7 +17,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
 use super::stop::{self, Purpose};
-use super::{affinity, attempt, level, orchestrate, update, volumes};
+use super::{affinity, attempt, orchestrate, update, volumes};
 use crate::state::{Cause, Change, Serving, State};
 
 /// Runs before the surplus slots are emptied.
@@ -36,7 +35,7 @@ pub(super) fn prepare(draft: &mut Draft<'_>) {
             end_moves_of(draft, id);
         }
         let surplus = running_above(&draft.state, &service, replicas);
-        if surplus.is_empty() || level::reached(&draft.state, Feature::KeptTasks).is_err() {
+        if surplus.is_empty() {
             continue;
         }
         keep_running(draft, &service, replicas, &surplus);

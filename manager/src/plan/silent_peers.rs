@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::{NetworkId, NodeId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
@@ -45,12 +44,11 @@ fn networks<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = NetworkId
         .map(|used| used.network)
 }
 
-/// Whether a silent node learns new addresses. That takes a standby process of this release.
+/// Whether a silent node learns new addresses. That takes a standby process that runs.
 fn learns(state: &State, node: NodeId) -> bool {
-    state.supports(ClusterFeature::Conditions)
-        && state
-            .condition(node)
-            .is_none_or(|condition| !condition.is_stalled)
+    state
+        .condition(node)
+        .is_none_or(|condition| !condition.is_stalled)
 }
 
 /// Returns the services other than `client` that have backends on `network` only on silent nodes. Each comes with the

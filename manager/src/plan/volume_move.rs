@@ -17,8 +17,6 @@ use super::orchestrate;
 use super::stop::{Conditions, Guard, Purpose};
 use crate::state::{Change, State, slot_volumes};
 
-#[doc(hidden)]
-pub use crate::compat::in_plan_volume_move::*;
 use placement::awaited;
 pub use placement::holders;
 pub(super) use placement::{Remedy, arrival, data_node, holds, place, unusable};

@@ -19,8 +19,6 @@ use skep_proto::time::ClusterTime;
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{State, VolumeUser};
 
-#[doc(hidden)]
-pub use crate::compat::in_plan_volumes::*;
 pub use changes::check_update;
 pub(crate) use changes::{bind_mount_forgotten, empty_namesake, left_behind, obstacle, warnings};
 pub(crate) use home::Home;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
+use skep_proto::level::MINIMUM_VERSION;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
@@ -16,8 +17,6 @@ use super::restart;
 use super::stop::{Conditions, Guard};
 use super::volume_move::{self, Remedy};
 use super::volumes::{self, Placement};
-#[doc(hidden)]
-pub use crate::compat::in_plan_why::*;
 use crate::state::State;
 
 /// Why a task is not running.
@@ -227,11 +226,7 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Lacks(_)
-        | Unfit::Release(_)
-        | Unfit::NoWireguard
-        | Unfit::Driver(_)
-        | Unfit::NoContainers => 7,
+        Unfit::Outdated | Unfit::NoWireguard | Unfit::Driver(_) | Unfit::NoContainers => 7,
         Unfit::VolumeMoving(_) => 0,
         Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) | Unfit::OtherDriver(_) => 8,
         Unfit::Platform(_) => 20,
@@ -288,9 +283,9 @@ impl Explainer<'_> {
                 let found = node.description.labels.get(HostProblem::Containers.label());
                 format!("{}: {}", unfit.text(), found.map_or("", String::as_str))
             }
-            Unfit::Release(feature) => {
+            Unfit::Outdated => {
                 let release = &node.description.engine;
-                format!("its release {release} does not support {feature}")
+                format!("its release {release} is older than {MINIMUM_VERSION}")
             }
             Unfit::Constraint(_)
             | Unfit::Platform(_)
@@ -304,7 +299,6 @@ impl Explainer<'_> {
             | Unfit::Affinity(..)
             | Unfit::Claimed
             | Unfit::NoWireguard
-            | Unfit::Lacks(_)
             | Unfit::Former => unfit.text(),
         }
     }
@@ -328,8 +322,8 @@ impl Explainer<'_> {
             Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
             Unfit::NoContainers => format!("find the fix on {name} with: skep check"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
-            Unfit::Release(_) | Unfit::Lacks(_) => {
-                format!("install this release of skep on {name}")
+            Unfit::Outdated => {
+                format!("upgrade {name} to skep {MINIMUM_VERSION} or later")
             }
             Unfit::Constraint(text) => self.meet(name, text),
             Unfit::Platform(wanted) => format!("add a node that runs {wanted}"),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use skep_proto::encryption::is_public;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
 
 use super::kind;
@@ -27,7 +26,7 @@ pub(super) fn examine(report: &mut Report<'_>) {
 
 fn cleartext(report: &mut Report<'_>) {
     let state = report.state;
-    if state.nodes().nth(1).is_none() || !state.supports(ClusterFeature::Encryption) {
+    if state.nodes().nth(1).is_none() {
         return;
     }
     let public = state

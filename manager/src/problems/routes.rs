@@ -153,7 +153,7 @@ fn certificate(report: &mut Report<'_>, host: &str, issuer: &Issuer) {
                     .unix_millis()
                     .saturating_sub(issued.not_before.unix_millis());
                 let since = ahead_of(end, lifetime / 6);
-                // Below feature level 9, only the attempts are counted, of which the last may be under way.
+                // A record from before feature level 9 counts only the attempts, of which the last may be under way.
                 let is_due = record.is_forced || ahead_of(end, lifetime / 3) <= wall;
                 let keeps_failing = record.failures >= FAILED_RENEWALS
                     || is_due && record.attempts > FAILED_RENEWALS;

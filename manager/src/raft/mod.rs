@@ -57,8 +57,6 @@ pub use read::ReadError;
 pub use transport::{Call, ChunkStream, Inbound, Lane, Target, Transport, TransportError};
 pub use vault::{Vault, VaultError};
 
-#[doc(hidden)]
-pub use crate::compat::in_raft::*;
 use inbound::Local;
 use log::LogStore;
 use machine::Machine;

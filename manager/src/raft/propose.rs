@@ -45,6 +45,9 @@ pub enum ProposeError {
     /// The log has no free space. Nothing was written.
     #[error(transparent)]
     NoRoom(#[from] NoSpace),
+    /// The state accepts no changes yet, for this reason. Nothing was written.
+    #[error("{0}")]
+    NotYet(String),
     /// The entry is too large. Nothing was written.
     #[error("an entry of {0} bytes is too large: at most {MAX_ENTRY_LEN} are allowed")]
     TooLarge(usize),

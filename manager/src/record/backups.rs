@@ -56,7 +56,6 @@ pub(crate) fn write_settings(settings: &Settings) -> wire::BackupSettings {
         cacert_secret: Some(settings.cacert_secret.clone()).filter(|name| !name.is_empty()),
         check_schedule: Some(settings.check_schedule.clone())
             .filter(|text| *text != Settings::default().check_schedule),
-        ..Default::default()
     }
 }
 
@@ -83,7 +82,6 @@ pub(crate) fn write_saved(saved: &Saved) -> wire::SavedBackup {
         bytes: saved.bytes,
         added_bytes: saved.added_bytes,
         pause_ms: millis(saved.pause),
-        ..Default::default()
     }
 }
 

@@ -111,7 +111,6 @@ pub(super) fn read_task(
         is_paused: record.paused,
         lost_process: record.lost_process,
         ended_at_memory_limit: record.ended_at_memory_limit,
-        ..Default::default()
     };
     Ok((wire::id(&record.task, "condition.task")?, condition))
 }

@@ -38,8 +38,8 @@ use stored::record::Content;
 
 /// Version of the encoding of an [`Entry`] or an [`Object`].
 pub const VERSION: u32 = 1;
-/// Version of a record with an operation or an object that version 1 has no field for. It needs feature level 7. Any other
-/// record is still written as version 1, which older managers can read.
+/// Version of a record with an operation or an object that version 1 has no field for. Any other record is written
+/// as version 1.
 const EXTENDED_VERSION: u32 = 2;
 
 /// Why a record cannot be read.
@@ -132,7 +132,7 @@ fn decode(bytes: &[u8]) -> Result<Option<wire::record::Content>, RecordError> {
     }
 }
 
-/// Encodes an entry of any feature level.
+/// Encodes an entry with its operations.
 pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
     if entry.operations.is_empty() {
         return encode_entry(&entry.entry);
@@ -197,7 +197,7 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
     )
 }
 
-/// Decodes an entry of any feature level.
+/// Decodes an entry with its operations.
 ///
 /// # Errors
 /// Fails if any part of it is unknown or invalid.

@@ -58,7 +58,6 @@ fn write_release(release: &Release) -> stored::StackRelease {
         name: member.name,
         depends_on: member.depends_on,
         is_migration: member.is_migration,
-        ..Default::default()
     });
     stored::StackRelease {
         stack: spec.stack,

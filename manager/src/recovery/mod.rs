@@ -19,8 +19,6 @@ use crate::raft::{self, Consensus, OpenError, Published, Vault, VaultError};
 use crate::raft_store::wall_time;
 use crate::state::State;
 
-#[doc(hidden)]
-pub use crate::compat::in_recovery::*;
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use survivor::Survivor;
 

@@ -7,12 +7,12 @@ use skep_proto::cluster::Cluster;
 use skep_proto::drill::{Drill, DrillEnd};
 use skep_proto::ids::RaftId;
 use skep_proto::image::Image;
-use skep_proto::level::{ClusterFeature, KNOWN};
+use skep_proto::level::KNOWN;
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, Role};
-use skep_proto::option::VolumeLoss;
 use skep_proto::time::WallTime;
 
-use crate::state::{Change, Entry, LogEntry, State, VolumeOperation};
+use crate::plan::level;
+use crate::state::{Change, Entry, LogEntry, State};
 
 /// The only manager after recovery.
 #[derive(Clone, Debug)]
@@ -34,16 +34,11 @@ impl Survivor {
     /// managers become workers; the user decides which to promote again.
     pub(super) fn entry(self, state: &State, wall: WallTime) -> Option<LogEntry> {
         let cluster = state.cluster()?;
-        // The level would rise in a moment anyway. Until the records exist, nodes could start tasks on outdated volumes.
-        let level = self.node.description.level.min(KNOWN);
-        let starts_records =
-            level >= ClusterFeature::VolumeOwnership.level() && !state.records_volumes();
-        let enable =
-            starts_records.then_some(VolumeOperation::Enable(Some(VolumeLoss::Empty)).into());
+        // The only manager runs this release. Until the state is upgraded, nodes could start tasks on outdated volumes.
+        let mut survivor = Node::clone(&self.node);
+        survivor.description.level = KNOWN;
         let raised = Cluster {
-            feature_level: cluster
-                .feature_level
-                .max(if starts_records { level } else { 0 }),
+            feature_level: KNOWN,
             incarnation: incarnation_after(cluster, wall),
             ..Cluster::clone(cluster)
         };
@@ -54,7 +49,7 @@ impl Survivor {
         // The survivor comes first, because the last manager cannot be demoted.
         let mut changes = vec![
             Change::PutCluster(Arc::new(raised)),
-            put(&self.node, Some(status)),
+            put(&survivor, Some(status)),
         ];
         let others = state.nodes().filter(|node| node.id != self.node.id);
         let managers =
@@ -70,7 +65,9 @@ impl Survivor {
             changes,
             ..Entry::default()
         };
-        let operations = enable.into_iter().chain(state.forget_announcements());
+        let operations = level::migrations(state)
+            .into_iter()
+            .chain(state.forget_announcements());
         let operations = operations.chain(state.cancel_restores());
         Some(LogEntry::new(entry, operations.collect()))
     }

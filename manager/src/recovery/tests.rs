@@ -7,6 +7,7 @@ use std::time::Duration;
 use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
 use skep_proto::drill::{Drill, DrillKind, START_DELAY};
 use skep_proto::ids::{ClusterId, DrillId, NodeId, RaftId};
+use skep_proto::level::KNOWN;
 use skep_proto::node::{
     Availability, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
 };
@@ -15,7 +16,7 @@ use skep_proto::unlock::Autolock;
 
 use super::{Backup, BackupError, Survivor, force, remove_staging, restore};
 use crate::raft::{Config, Consensus, Published, Vault, has_log};
-use crate::state::{Change, Entry, State};
+use crate::state::{Change, Entry, LogEntry, State, VolumeOperation};
 
 const FIRST: NodeId = NodeId::new(1);
 const SECOND: NodeId = NodeId::new(2);
@@ -280,9 +281,7 @@ async fn force_new_cluster_keeps_all_state() {
 fn a_backup_without_volume_records_gets_them_before_any_task_starts() {
     let mut state = State::default();
     state.apply(40, &entry());
-    let mut new = Node::clone(&node(NEW, Role::Manager, 9));
-    new.description.level = skep_proto::level::KNOWN;
-    let restore = survivor(Arc::new(new)).entry(&state, WallTime::default());
+    let restore = survivor(node(NEW, Role::Manager, 9)).entry(&state, WallTime::default());
     assert!(
         state
             .apply_log_entry(41, &restore.unwrap())
@@ -290,4 +289,32 @@ fn a_backup_without_volume_records_gets_them_before_any_task_starts() {
     );
     let restore = state.volume_restore().unwrap();
     assert!(restore.holds_all && restore.pending.contains(&WORKER));
+}
+
+#[test]
+fn recovery_raises_the_level_whatever_the_state_says_of_the_survivor() {
+    for level in 1..=KNOWN {
+        let mut state = State::default();
+        state.apply(40, &entry());
+        let cluster = Cluster {
+            feature_level: level,
+            ..Cluster::clone(state.cluster().unwrap())
+        };
+        let raise = Entry {
+            changes: vec![Change::PutCluster(Arc::new(cluster))],
+            ..Entry::default()
+        };
+        let records = (level >= 7).then_some(VolumeOperation::Enable(None).into());
+        state.apply_log_entry(41, &LogEntry::new(raise, Vec::from_iter(records)));
+
+        let recovery =
+            survivor(state.node(FIRST).unwrap().clone()).entry(&state, WallTime::default());
+        assert!(
+            state
+                .apply_log_entry(42, &recovery.unwrap())
+                .is_fully_applied()
+        );
+        assert_eq!(state.cluster().unwrap().feature_level, KNOWN, "{level}");
+        assert_eq!(crate::plan::level::check(&state), Ok(()), "{level}");
+    }
 }

@@ -14,8 +14,8 @@ use tonic::Status;
 
 use super::authenticate::expired;
 use super::revocation::{refused, until_invalid};
+use crate::actor;
 use crate::raft_store::{RaftStore, wall_time};
-use crate::{Manager, actor};
 
 /// How often an open connection needs a quorum: a manager that is cut off would not learn of a revocation.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(30);
@@ -24,8 +24,8 @@ const QUORUM_ATTEMPTS: u32 = 2;
 
 /// Checks client certificates against the tokens of a manager.
 pub struct CertificateAuth {
-    store: RaftStore,
-    stop: CancellationToken,
+    pub(crate) store: RaftStore,
+    pub(crate) stop: CancellationToken,
 }
 
 /// A client whose certificate is that of a valid token.
@@ -41,14 +41,6 @@ pub struct CertifiedClient {
 }
 
 impl CertificateAuth {
-    /// Uses the tokens and the root CA of `manager`.
-    pub fn new(manager: &Manager) -> Self {
-        Self {
-            store: manager.store.clone(),
-            stop: manager.stop.clone(),
-        }
-    }
-
     /// Returns the TLS settings for a server with these host names and addresses. They accept any client certificate, so
     /// [`Self::authenticate`] must follow the handshake.
     ///

@@ -36,8 +36,6 @@ use tonic::server::NamedService;
 
 pub use crate::access::BuildAccess;
 use crate::actor;
-#[doc(hidden)]
-pub use crate::compat::in_remote::*;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::rpc::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
 use authenticate::{AuthError, verify_token};

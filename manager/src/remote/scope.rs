@@ -206,7 +206,6 @@ impl Bearer<'_> {
         message.revision = Some(base_revision(&old, message.revision)?);
         // A deploy token may not change the content of secrets and configs.
         message.newest_files = false;
-        crate::api::keep_unknown_settings(&mut message, &old.spec);
         message.keep_platforms = false;
         let spec = message.spec.clone();
         let mut new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;

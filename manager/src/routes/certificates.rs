@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::ROUTE;
 use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -86,10 +85,6 @@ struct StoredCertificates(BTreeMap<String, Issuer>);
 impl StoredCertificates {
     fn of(state: &State, settings: &Settings, served: &Served) -> Self {
         let mut by_name = BTreeMap::new();
-        let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-        if level < ClusterFeature::RouteOptions.level() {
-            return Self(by_name);
-        }
         if let Some(secret) = settings.default_certificate()
             && let Some((_, content)) = state.secret_named(secret)
         {
@@ -333,10 +328,7 @@ impl Order {
             .retain(|at, _| record.orders.contains(at));
         if self.issuer == Issuer::Acme {
             record.orders.push(now);
-            let level = state.cluster().map_or(0, |cluster| cluster.feature_level);
-            if level >= ClusterFeature::AcmeOrders.level() {
-                record.order_directories.insert(now, self.source.clone());
-            }
+            record.order_directories.insert(now, self.source.clone());
         }
         Some(put(&self.host, record))
     }
@@ -385,10 +377,8 @@ impl Order {
         let mut record = self.record(state);
         record.error = error.chars().take(MAX_ERROR_CHARS).collect();
         record.retry_at = record.retry_at.max(earliest);
-        if state.has_site_options() {
-            record.failures = record.failures.saturating_add(1);
-            record.last_failure.clone_from(&record.error);
-        }
+        record.failures = record.failures.saturating_add(1);
+        record.last_failure.clone_from(&record.error);
         record
     }
 

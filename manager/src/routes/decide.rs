@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::ServiceId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -68,9 +67,7 @@ struct Idle {
 
 /// The nodes that may have a proxy and can be called.
 pub(super) fn synced_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
-    state.nodes().filter(|node| {
-        !state.is_down(node.id) && node.description.level >= ClusterFeature::Routes.level()
-    })
+    state.nodes().filter(|node| !state.is_down(node.id))
 }
 
 pub(crate) fn decide(

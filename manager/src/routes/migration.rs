@@ -156,7 +156,6 @@ impl Plan {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::level;
     use skep_proto::spec::{ContainerSpec, ServiceSpec, TaskSpec};
 
     use super::*;
@@ -194,7 +193,7 @@ mod tests {
                 &[(ROUTE.label, "https://*.corp.example,port=80,cert=corp")],
             ),
         ];
-        let state = state_with(level::KNOWN, &specs.each_ref(), &[]);
+        let state = state_with(&specs.each_ref(), &[]);
 
         let sites = plan(&state, &BTreeMap::new()).unwrap().sites;
         assert_eq!(sites.len(), 4);

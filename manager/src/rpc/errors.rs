@@ -4,7 +4,6 @@ use skep_proto::validate::Invalid;
 use skep_proto::wire::WireError;
 use tonic::{Code, Status};
 
-use crate::plan::level::FeatureUnavailable;
 use crate::raft::{NoSpace, ProposeError, ReadError};
 use crate::state::{ApplyError, Outcome};
 
@@ -18,14 +17,6 @@ pub fn invalid(error: &Invalid) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Status for a feature that not all managers support.
-pub fn below(below: &FeatureUnavailable) -> Status {
-    match below {
-        FeatureUnavailable::Soon(_) => Status::unavailable(below.to_string()),
-        FeatureUnavailable::Managers { .. } => Status::failed_precondition(below.to_string()),
-    }
-}
-
 /// Status for a proposal that was not committed, or whose outcome is unknown. Only transient errors map to
 /// `Unavailable`, because clients retry that code.
 pub fn not_committed(error: &ProposeError) -> Status {
@@ -35,6 +26,7 @@ pub fn not_committed(error: &ProposeError) -> Status {
         ProposeError::Encode(_) => Code::Internal,
         ProposeError::NoRoom(NoSpace::Busy)
         | ProposeError::NotLeader { .. }
+        | ProposeError::NotYet(_)
         | ProposeError::Unknown
         | ProposeError::Ended(_) => Code::Unavailable,
     };

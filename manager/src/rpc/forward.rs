@@ -21,7 +21,7 @@ use tonic::codegen::http::{HeaderValue, Request, Response};
 use tonic::server::NamedService;
 
 use crate::actor;
-use crate::leader::LeaderState;
+use crate::leader_state::LeaderState;
 use crate::peers::Peers;
 
 /// How long a call waits for an election to finish.

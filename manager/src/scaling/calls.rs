@@ -5,16 +5,13 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use skep_proto::ids::ServiceId;
-use skep_proto::level::Feature;
 use skep_proto::service::{Service, TaskMove};
 use tokio::sync::Mutex;
 use tonic::Status;
 
 use crate::decision::Output;
-use crate::plan::level;
 use crate::plan::rebalance::{self, RebalanceScope};
 use crate::raft_store::RaftStore;
-use crate::rpc::errors;
 use crate::state::State;
 use crate::streams::{CpuSampler, NodeChannels};
 
@@ -91,7 +88,6 @@ pub(crate) async fn plan_rebalance(
     mut services: Services,
     scope: RebalanceScope,
 ) -> Result<RebalancePlan, Status> {
-    level::reached(state, Feature::Rebalancing).map_err(|below| errors::below(&below))?;
     let mut found = RebalancePlan::default();
     services.retain(|id, service| {
         if let Some(reason) = rebalance::obstacle(service) {

@@ -1,4 +1,4 @@
-//! The facts about tasks and updates that their released types have no field for. Pure.
+//! The facts about tasks and updates that are stored in records of their own. Pure.
 //!
 //! A record is written in the entry that changes its task or service. Without one, the sentences of earlier releases count.
 
@@ -6,7 +6,6 @@
 mod tests;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::{TaskCondition, TaskStatus};
 
@@ -66,8 +65,7 @@ impl State {
         }
         let is_needed =
             condition != TaskCondition::default() || condition != self.task_condition(task, status);
-        (is_needed && self.supports(ClusterFeature::Conditions))
-            .then_some(Operation::SetTaskCondition(task, condition))
+        is_needed.then_some(Operation::SetTaskCondition(task, condition))
     }
 
     /// The same for the new form of a service.
@@ -80,8 +78,7 @@ impl State {
             || condition.has_closed_port
             || condition.waits_for_image
             || condition != self.update_condition(service);
-        (is_needed && self.supports(ClusterFeature::Conditions))
-            .then_some(Operation::SetUpdateCondition(service.id, condition))
+        is_needed.then_some(Operation::SetUpdateCondition(service.id, condition))
     }
 
     /// Does nothing if the entry's change of the task was dropped.

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::ids::{DrillId, NodeId};
-use skep_proto::level::{FIRST, Feature};
 use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
@@ -38,8 +37,6 @@ impl State {
 
     /// Whether a drill killed this task, which `ended` then. Such an end says nothing about the service.
     pub(crate) fn killed_by_drill(&self, task: &Task, ended: Option<ClusterTime>) -> bool {
-        // Managers below that level count it, and all must reach the same state.
-        let level = self.cluster().map_or(FIRST, |it| it.feature_level);
         let (Some(ended), Some(running)) = (ended, self.times(task.id).running) else {
             return false;
         };
@@ -49,7 +46,7 @@ impl State {
             (drill.task == Some(task.id) || its_node) && running <= drill.begun_at && during
         };
         let killed = task.status.exit_code == Some(KILLED);
-        level >= Feature::DrillKills.level() && killed && self.drills.values().any(kills)
+        self.rules().excuses_drill_kills() && killed && self.drills.values().any(kills)
     }
 
     /// Returns the drill that `node` must carry out at `now`.

@@ -66,7 +66,6 @@ impl State {
             version,
             stage,
             changing,
-            ..Default::default()
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The endpoint state of tasks on their networks. Pure.
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::NodeState;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::view::EndpointState;
@@ -51,7 +50,7 @@ impl State {
         }
         let is_gone = task.desired == TaskState::Remove
             && self.serving_since(node.id).is_none()
-            && self.supports(ClusterFeature::Conditions);
+            && self.rules().drops_endpoints_of_removed_tasks();
         let is_needed = || !self.has_run_since(task) || self.finishes_requests(task, node.id);
         let stays = is_up || matches!(task.slot, Slot::Replica(_)) && is_needed() && !is_gone;
         stays.then_some(EndpointState::Draining)

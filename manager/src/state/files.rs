@@ -10,7 +10,6 @@ use skep_proto::assignment::AssignedFile;
 pub use skep_proto::file::uses;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::secret_env;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::TaskSpec;
@@ -107,9 +106,7 @@ impl State {
         let mut secrets =
             secret_env::variables(&spec.container).map(|(_, used)| FileId::from(used.id));
         secrets.any(|used| used == id || self.file(used).is_some_and(|it| it.spec.template))
-            && self
-                .cluster()
-                .is_some_and(|it| it.feature_level >= ClusterFeature::SecretVariables.level())
+            && self.rules().has_secret_variables()
     }
 
     /// Like [`Self::resolved`], for a reference in `spec`. One that sets a variable follows no rotation in place, so a

@@ -25,6 +25,7 @@ mod files;
 mod files_tests;
 mod index;
 mod jobs;
+pub(crate) mod legacy;
 pub(crate) mod listening;
 mod object;
 mod patch;
@@ -64,8 +65,6 @@ use skep_proto::task::{Slot, TaskCondition};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
-#[doc(hidden)]
-pub use crate::compat::in_state::*;
 pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
@@ -182,7 +181,7 @@ pub enum Operation {
     SetUpdateCondition(ServiceId, UpdateCondition),
 }
 
-/// A log entry of any feature level. [`Entry`] is a released type that cannot grow.
+/// A log entry: an [`Entry`], and its operations.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct LogEntry {
     /// The header, and the changes that are applied first.
@@ -237,7 +236,7 @@ impl State {
     }
 }
 
-/// One object of a snapshot of any feature level.
+/// One object of a snapshot.
 pub(crate) enum SnapshotObject {
     Object(Object),
     VolumeSettings(volumes::VolumeSettings),

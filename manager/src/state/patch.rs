@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_proto::level::Feature;
 use skep_proto::service::{Revision, Service};
 
 use super::{Change, State};
@@ -77,14 +76,13 @@ impl ServicePatch {
 }
 
 impl State {
-    /// The smallest change that all managers can read and that has the effect of `change` on this state.
+    /// The smallest change that has the effect of `change` on this state.
     ///
     /// A patch names the version of the service that it was made from, as the whole service does, so it applies to
     /// that version or not at all.
     pub fn compacted(&self, change: Change) -> Change {
-        let level = self.cluster().map_or(0, |it| it.feature_level);
         match change {
-            Change::PutService(new) if level >= Feature::ServicePatches.level() => {
+            Change::PutService(new) => {
                 let old = self.service(new.id).map(|old| &**old);
                 Change::PatchService(Arc::new(ServicePatch::between(
                     old,

@@ -5,7 +5,6 @@
 //! it may have joined after the backup that the cluster was restored from.
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::{FIRST, Feature};
 
 use super::State;
 
@@ -19,9 +18,7 @@ impl State {
     }
 
     pub(super) fn note_removal(&mut self, id: NodeId) {
-        // Gated by feature level, because older managers must reach the same state.
-        let level = self.cluster().map_or(FIRST, |it| it.feature_level);
-        if level < Feature::Removals.level() {
+        if !self.rules().records_removals() {
             return;
         }
         self.removals.insert(id, self.meta.index);
@@ -38,35 +35,14 @@ impl State {
 mod tests {
     use std::sync::Arc;
 
-    use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
-    use skep_proto::ids::ClusterId;
     use skep_proto::level::KNOWN;
-    use skep_proto::time::WallTime;
 
     use super::*;
     use crate::builders;
     use crate::state::{Change, Entry};
 
     fn at_level(feature_level: u32) -> State {
-        let cluster = Cluster {
-            id: ClusterId::new(1),
-            version: 0,
-            created: WallTime::default(),
-            spec: ClusterSpec::default(),
-            authority: Authority {
-                certificate: Vec::new(),
-                key: Vec::new(),
-            },
-            tokens: JoinSecrets {
-                worker: [0; 16],
-                manager: [1; 16],
-            },
-            feature_level,
-            incarnation: 1,
-            unlock: None,
-            rotation: None,
-            volume_moves: Vec::new(),
-        };
+        let cluster = crate::builders::cluster(feature_level);
         let mut state = State::default();
         change(&mut state, Change::PutCluster(Arc::new(cluster)));
         state
@@ -96,7 +72,7 @@ mod tests {
         assert!(state.was_removed(NodeId::new(7)));
         assert!(!state.was_removed(NodeId::new(8)));
         assert_eq!(State::from_objects(state.objects()), state);
-        let mut before = at_level(Feature::Removals.level() - 1);
+        let mut before = at_level(4);
         passes(&mut before, NodeId::new(7));
         assert!(!before.was_removed(NodeId::new(7)));
     }

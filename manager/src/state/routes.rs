@@ -9,7 +9,6 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
 use skep_proto::service::Service;
@@ -207,12 +206,6 @@ impl State {
         &self.routes.memos
     }
 
-    /// Whether all managers know `ClusterFeature::SiteOptions`.
-    pub(crate) fn has_site_options(&self) -> bool {
-        self.cluster()
-            .is_some_and(|cluster| cluster.feature_level >= ClusterFeature::SiteOptions.level())
-    }
-
     /// Like [`labelled`], but the label of a stored service is not parsed again.
     pub(crate) fn labelled_routes(&self, spec: &ServiceSpec) -> Vec<Route> {
         let stored = self
@@ -263,9 +256,7 @@ impl State {
 
     /// The services that may have routes, with those in their own label.
     pub(crate) fn routed(&self) -> impl Iterator<Item = (&Arc<Service>, &[Route])> {
-        let is_known = self
-            .cluster()
-            .is_some_and(|it| it.feature_level >= ClusterFeature::Routes.level());
+        let is_known = self.rules().has_routes();
         let services = self.routes.services.iter().take_while(move |_| is_known);
         services.filter_map(|(id, routes)| Some((self.service(*id)?, &**routes)))
     }

@@ -18,8 +18,6 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::level::ClusterFeature;
-use skep_proto::node::Node;
 use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
 use skep_proto::spec::{TaskSpec, UpdateOrder};
@@ -27,6 +25,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::State;
+use crate::state::legacy::Release;
 use edit::VolumeEdit;
 pub use operations::{CopyReport, VolumeOperation};
 
@@ -241,7 +240,7 @@ impl Volume {
             mount.binding.node == binding.node && mount.binding.generation < binding.generation
         };
         !user.runs(state)
-            || state.supports(ClusterFeature::Conditions)
+            || state.rules().notes_late_choices()
                 && self.mounts_of(user).any(|(_, mount)| is_earlier(mount))
     }
 
@@ -285,11 +284,6 @@ pub(crate) fn is_pinned(spec: &TaskSpec) -> bool {
             && constraint.operator == Operator::Equal
             && constraint.or.is_empty()
     })
-}
-
-/// Whether a node reports the details of its volumes, and can set one aside.
-pub(crate) fn reports_volumes(node: &Node) -> bool {
-    node.description.level >= ClusterFeature::VolumeOwnership.level()
 }
 
 /// Returns the name that a copy gets when it is set aside.
@@ -371,22 +365,16 @@ impl VolumeTables {
 }
 
 impl State {
-    /// Whether the cluster records where volumes are. That starts with feature level 7.
+    /// Whether the cluster records where volumes are. The state of an old release lacks that until a leader upgrades it.
     pub fn records_volumes(&self) -> bool {
         self.volumes.settings.is_some()
-    }
-
-    /// Whether all managers have a feature.
-    pub(crate) fn supports(&self, feature: ClusterFeature) -> bool {
-        self.cluster()
-            .is_some_and(|cluster| cluster.feature_level >= feature.level())
     }
 
     /// Whether a start-first update of a service may put two tasks on its volume, as before feature level 8.
     pub(crate) fn keeps_update_order(&self, service: ServiceId) -> bool {
         let settings = self
             .volume_settings()
-            .filter(|_| self.supports(ClusterFeature::VolumeWriters));
+            .filter(|_| self.rules().limits_volume_writers());
         settings.is_none_or(|settings| settings.start_first_services.contains(&service))
     }
 
@@ -438,7 +426,10 @@ impl State {
     /// Returns why the node of a task must not start it yet, if so.
     pub(crate) fn volume_delay(&self, task: &Task) -> Option<&'static str> {
         let (names, node) = (self.volumes.by_task.get(&task.id)?, task.node?);
-        let can_report = || self.node(node).is_some_and(|known| reports_volumes(known));
+        let can_report = || {
+            self.node(node)
+                .is_some_and(|known| Release::of(known).reports_volumes())
+        };
         let holds = |restore: &Restore| {
             restore.holds_all || restore.pending.contains(&node) && can_report()
         };
@@ -496,7 +487,7 @@ impl State {
         let is_unchecked =
             |copy: &VolumeCopy| copy.presence == Presence::Listed && copy.checked.is_none();
         volume.copies.get(&node).is_some_and(is_unchecked)
-            && self.supports(ClusterFeature::RejoinedCopies)
+            && self.rules().has_rejoined_copies()
             && volume
                 .users
                 .values()

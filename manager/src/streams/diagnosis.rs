@@ -1,12 +1,11 @@
 //! Relays the phases of `skep network doctor` to nodes.
 
-use skep_proto::level::Feature;
 use skep_proto::network::{OVERLAY_MTU, WIREGUARD_OVERHEAD};
 use skep_proto::wire;
 use tonic::Status;
 
 use super::Relay;
-use crate::dispatch::assign::node_view;
+use crate::plan::node_view;
 
 impl Relay {
     pub(super) async fn diagnose(
@@ -19,11 +18,6 @@ impl Relay {
         let node = state
             .node(id)
             .ok_or_else(|| Status::not_found(format!("there is no node {id}")))?;
-        if !node.description.knows(Feature::NetworkHealth) {
-            return Err(Status::unimplemented(
-                "its release cannot take part; upgrade it",
-            ));
-        }
         if request.phase() == wire::DiagnosisPhase::Listen {
             // The size of a cleartext probe. A node that encrypts all traffic subtracts what encryption adds.
             let mtus =

@@ -25,6 +25,7 @@ use skep_proto::task::Task;
 use skep_proto::wire;
 use skep_proto::wire::containers_client::ContainersClient;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -126,14 +127,10 @@ struct NodeConnection {
 
 #[tonic::async_trait]
 impl wire::streams_server::Streams for Relay {
-    type LogsStream = ResponseStream<wire::LogsAnswer>;
-    type ExecStream = ResponseStream<wire::ExecOutput>;
-    type ProbeStream = Streaming<wire::Probed>;
-
     async fn probe(
         &self,
         request: Request<wire::ProbeRequest>,
-    ) -> Result<Response<Streaming<wire::Probed>>, Status> {
+    ) -> Result<Response<BoxStream<wire::Probed>>, Status> {
         let (message, state) = (request.into_inner(), self.state().await);
         let id = wire::id(&message.node, "node");
         let id = id.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -143,9 +140,8 @@ impl wire::streams_server::Streams for Relay {
         let reached = self.reach_node(node).await;
         let mut reached =
             reached.map_err(|why| Status::unavailable(format!("cannot reach {why}")))?;
-        Ok(Response::new(
-            reached.client.probe(message).await?.into_inner(),
-        ))
+        let probed = reached.client.probe(message).await?.into_inner();
+        Ok(Response::new(Box::pin(probed)))
     }
 
     async fn anonymous_volumes(
@@ -178,18 +174,18 @@ impl wire::streams_server::Streams for Relay {
     async fn logs(
         &self,
         request: Request<wire::LogsRequest>,
-    ) -> Result<Response<ResponseStream<wire::LogsAnswer>>, Status> {
+    ) -> Result<Response<BoxStream<wire::LogsAnswer>>, Status> {
         let answers = self.read_logs(request).await?;
-        Ok(Response::new(answers))
+        Ok(Response::new(Box::pin(answers)))
     }
 
     async fn exec(
         &self,
         request: Request<Streaming<wire::ExecInput>>,
-    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ExecOutput>>, Status> {
         let answers = self
             .pass_exec(Caller::of(&request), request.into_inner())
             .await?;
-        Ok(Response::new(answers))
+        Ok(Response::new(Box::pin(answers)))
     }
 }

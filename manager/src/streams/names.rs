@@ -7,19 +7,14 @@ use skep_proto::token::secret_digest;
 use subtle::ConstantTimeEq;
 
 use super::tasks;
+use crate::actor;
 use crate::raft_store::RaftStore;
-use crate::{Manager, actor};
 
 /// Looks names up in a manager's own state.
 #[derive(Clone)]
-pub struct Names(RaftStore);
+pub struct Names(pub(crate) RaftStore);
 
 impl Names {
-    /// Uses the state of `manager`.
-    pub fn new(manager: &Manager) -> Self {
-        Self(manager.store.clone())
-    }
-
     /// Returns who has sent this `authorization` header, also if the token has expired.
     pub fn of_bearer(&self, header: &str, from: IpAddr) -> Option<String> {
         let shown: AccessToken = header.strip_prefix("Bearer ")?.parse().ok()?;

@@ -62,7 +62,6 @@ impl Relay {
 fn silent(node: &Node, status: &Status) -> wire::SilentNode {
     let reason = match status.code() {
         _ if node.status.state == NodeState::Down => "it is down",
-        Code::Unimplemented => "it runs an older release",
         Code::Unavailable => "it does not answer",
         _ => status.message(),
     };
@@ -70,6 +69,5 @@ fn silent(node: &Node, status: &Status) -> wire::SilentNode {
         name: node.description.hostname.clone(),
         is_manager: node.manager.is_some(),
         reason: reason.to_owned(),
-        ..Default::default()
     }
 }

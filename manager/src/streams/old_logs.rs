@@ -165,7 +165,6 @@ impl Relay {
                 let request = wire::ReadLogsRequest {
                     tasks,
                     range: Some(range),
-                    ..Default::default()
                 };
                 let mut stream = NodeTasksClient::new(channel)
                     .read_logs(request)

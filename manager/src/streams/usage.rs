@@ -107,7 +107,6 @@ impl Relay {
                 memory: stats.memory,
                 memory_limit: limits.memory,
                 pids: stats.pids,
-                ..Default::default()
             })
         }));
         tasks.sort_by(|one, other| one.service.cmp(&other.service));
@@ -115,7 +114,6 @@ impl Relay {
         Ok(wire::GetTaskStatsResponse {
             tasks,
             silent_nodes,
-            ..Default::default()
         })
     }
 

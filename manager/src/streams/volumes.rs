@@ -106,7 +106,6 @@ impl Relay {
         let mut client = NodeImagesClient::new(self.channel(state.node(node)?).await.ok()?);
         let request = wire::ListImageVolumesRequest {
             digest: digest.to_string(),
-            ..Default::default()
         };
         Some(
             client

@@ -8,7 +8,7 @@ use skep_proto::time::ClusterTime;
 
 use crate::decision::Observations;
 use crate::maintenance::requests::{self, ClientStep, TurnRequest};
-pub use crate::raft_store::Voters;
+pub use crate::plan::Voters;
 use crate::state::{Operation, State, Stop, TurnPhase};
 
 /// Returns the next operation of a `node reboot`: the request of the turn `id`, or its claim.

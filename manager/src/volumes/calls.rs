@@ -14,7 +14,6 @@ use tonic::transport::Channel;
 use crate::decision::{CopyReports, Output, VolumeRequest};
 use crate::raft_store::RaftStore;
 use crate::rpc::errors;
-use crate::state::volumes::reports_volumes;
 use crate::state::{CopyReport, State, VolumeUser};
 use crate::streams::NodeChannels;
 
@@ -82,7 +81,6 @@ impl VolumeCalls {
         let message = wire::SetCopyAsideRequest {
             name: name.to_owned(),
             new_name: new_name.to_owned(),
-            ..Default::default()
         };
         let response = self.client(node).await?.set_copy_aside(message).await?;
         Ok(Output::SetAside(response.get_ref().renamed))
@@ -122,13 +120,8 @@ impl VolumeCalls {
     }
 
     pub(crate) async fn client(&self, id: NodeId) -> Result<NodeVolumesClient<Channel>, Status> {
-        let node = self.store.stale().node(id).cloned();
-        let node = node.ok_or_else(|| Status::not_found("the node is unknown"))?;
-        if !reports_volumes(&node) {
-            return Err(Status::failed_precondition(format!(
-                "node {} runs an older release; upgrade it, or use skep volume rm on that node",
-                node.description.hostname
-            )));
+        if self.store.peek(|state| state.node(id).is_none()) {
+            return Err(Status::not_found("the node is unknown"));
         }
         // Clients would repeat their request after `Unavailable`.
         let channel = self.nodes.open(id).await;
@@ -161,7 +154,6 @@ pub fn inspect_request(
         current,
         index: state.applied(),
         node: wire::WireId::to_bytes(node),
-        ..Default::default()
     }
 }
 
@@ -185,7 +177,6 @@ fn current_for(state: &State, node: NodeId, name: &str) -> Vec<wire::CurrentCopy
             service: user.service.to_string(),
             slot,
             index: binding.generation,
-            ..Default::default()
         }),
         Slot::Node(_) => None,
     });

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 
+use crate::plan::level;
 use crate::plan::volumes::{Policy, Subject, is_live};
 use crate::plan::{filter, volume_move};
-use crate::state::volumes::{Presence, Volume, reports_volumes};
+use crate::state::volumes::{Presence, Volume};
 use crate::state::{State, VolumeOperation, VolumeUser};
 
 /// The arguments of `volume use`.
@@ -204,8 +205,9 @@ fn check_node(
         ));
     }
     if choice.empty
-        && copy
-            .is_some_and(|it| it.closed || it.shared || it.is_external() || !reports_volumes(node))
+        && copy.is_some_and(|it| {
+            it.closed || it.shared || it.is_external() || level::is_outdated(node)
+        })
     {
         return Err(format!(
             "the copy on node {host} cannot be renamed; choose another node, or remove the copy first with: skep volume rm \

@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
-use skep_proto::option::VolumeLoss;
 
 use super::requests::requests;
 use crate::decision::{
@@ -63,12 +61,6 @@ fn cluster_step(
     observed: &Observations,
     decisions: &mut Decisions,
 ) -> Option<VolumeOperation> {
-    if !state.records_volumes() {
-        // A new cluster has its records from the start, so this one was upgraded and keeps its behaviour.
-        let is_supported =
-            state.cluster()?.feature_level >= ClusterFeature::VolumeOwnership.level();
-        return is_supported.then_some(VolumeOperation::Enable(Some(VolumeLoss::Empty)));
-    }
     if !state.volume_restore()?.holds_all {
         return None;
     }

@@ -3,14 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::volume_plugin::{self, Scope};
 
 use crate::decision::VolumeRequest;
 use crate::plan::volumes::{Home, Subject};
 use crate::state::State;
-use crate::state::volumes::{Presence, aside_name, reports_volumes};
+use crate::state::legacy::Release;
+use crate::state::volumes::{Presence, aside_name};
 
 /// Volumes that one request asks about.
 const MAX_NAMES: usize = 500;
@@ -21,9 +21,9 @@ fn copies_with_another_scope<'a>(
     node: &'a Node,
 ) -> impl Iterator<Item = &'a String> {
     let labels = &node.description.labels;
-    // An older node reports the scope at the volume's last use, so it would be asked again and again.
-    let can_tell = node.description.level >= ClusterFeature::RejoinedCopies.level();
-    let has_plugins = can_tell && volume_plugin::on_node(labels).next().is_some();
+    // An outdated worker may report the scope at the volume's last use, so it would be asked again and again.
+    let has_plugins =
+        node.description.is_supported() && volume_plugin::on_node(labels).next().is_some();
 
     let names = has_plugins.then(|| state.volumes_on(node.id));
     names.into_iter().flatten().filter(move |name| {
@@ -45,7 +45,7 @@ fn copies_with_another_scope<'a>(
 pub fn requests(state: &State) -> BTreeMap<NodeId, VolumeRequest> {
     let responds = |id: &NodeId| {
         let node = state.node(*id);
-        node.is_some_and(|it| it.status.state == NodeState::Up && reports_volumes(it))
+        node.is_some_and(|it| it.status.state == NodeState::Up && Release::of(it).reports_volumes())
     };
     // A restore from a backup renames its copy itself, and what the node says until then is about the former one.
     let is_due = |(node, name): &&(NodeId, String)| {

@@ -51,7 +51,7 @@ impl Control {
         &self,
         message: wire::ConfigureBackupsRequest,
     ) -> Result<wire::ConfigureBackupsResponse, Status> {
-        let state = self.read_backups().await?;
+        let state = self.read().await?;
         let mut response = wire::ConfigureBackupsResponse::default();
         if message.disable {
             self.change_backups(&message.request, &|_| Ok(vec![Edit::Settings(None).into()]))
@@ -72,7 +72,7 @@ impl Control {
             .filter(|changes| *changes != wire::BackupSettings::default())
         {
             let new = read_settings(changes, settings.unwrap_or_default());
-            self.check_backup_settings(&state, &new)?;
+            check(&new).map_err(Status::invalid_argument)?;
             let opened = async {
                 calls
                     .session(&state, &new, None)
@@ -106,24 +106,9 @@ impl Control {
         if let Some(settings) = settings {
             response.warnings = calls.warnings(&state, &settings).await;
             let shown = response.settings.insert(write_settings(&settings));
-            shown.check_schedule = self
-                .require_proven_backups(&state)
-                .is_ok()
-                .then_some(settings.check_schedule);
+            shown.check_schedule = Some(settings.check_schedule);
         }
         Ok(response)
-    }
-
-    fn check_backup_settings(&self, state: &State, settings: &Settings) -> Result<(), Status> {
-        check(settings).map_err(Status::invalid_argument)?;
-        let stored = write_settings(settings);
-        if stored.append_only.is_some()
-            || stored.cacert_secret.is_some()
-            || stored.check_schedule.is_some()
-        {
-            self.require_proven_backups(state)?;
-        }
-        Ok(())
     }
 
     /// Stores what a rebuild has used to read the state. The repository that the state names may be lost, or still in use.
@@ -181,7 +166,7 @@ impl Control {
             }
         }
 
-        self.check_backup_settings(state, &settings)?;
+        check(&settings).map_err(Status::invalid_argument)?;
         let edit = Edit::Settings(Some(Arc::new(settings)));
         self.commit_with(request, Answer::Done, changes, vec![edit.into()])
             .await

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileSpec, Rotation};
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::level::Feature;
 use skep_proto::validate;
 use tonic::Status;
 
@@ -27,12 +26,10 @@ impl Control {
         content: Content,
     ) -> Result<Change, Status> {
         let kind = id.kind();
-        self.require_feature(state, Feature::Files)?;
         validate::file(&spec).map_err(|error| errors::invalid(&error))?;
         Access::current(state)?.check_new(&spec.name, &spec.labels)?;
         fits(kind, &spec.name, &content)?;
         if spec.template {
-            self.require_feature(state, Feature::Templates)?;
             readable(kind, &spec.name, &content)?;
         }
         if state.file_named(kind, &spec.name).is_some() {

@@ -1,7 +1,6 @@
 //! Secrets that a service has as environment variables. Pure.
 
 use skep_proto::file::{Content, FileId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::secret_env::{self, variables};
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
@@ -21,9 +20,6 @@ pub(in crate::api) fn check_variables(
         if old.is_some_and(|old| variables(old).any(|it| (it.0, it.1.id) == (name, used.id))) {
             continue;
         }
-        ClusterFeature::SecretVariables
-            .require(state.cluster().map_or(0, |it| it.feature_level))
-            .map_err(Status::failed_precondition)?;
         let id = FileId::from(used.id);
         let revision = state.resolved(id, used.revision);
         if let Some(content) = revision.and_then(|revision| state.content(id, revision)) {

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use skep_proto::ids::NodeId;
 use skep_proto::wire;
 use skep_proto::wire::node_proxy_client::NodeProxyClient;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::routes;
 use crate::state::State;
@@ -47,9 +47,6 @@ pub(super) async fn read(
                 page.node.clone_from(name);
                 response.pages.insert(node.id.to_string(), page);
                 continue;
-            }
-            Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                "its release has none".to_owned()
             }
             Ok(Err(status)) => status.message().to_owned(),
             Err(_) => "it does not respond".to_owned(),

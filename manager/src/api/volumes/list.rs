@@ -62,7 +62,6 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::L
             name,
             volume,
             reason,
-            ..Default::default()
         }
     });
     let on_loss = state.volume_settings().and_then(|it| it.on_loss);
@@ -70,7 +69,6 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::L
         copies,
         waiting: waiting.collect(),
         on_loss: wire::VolumeLoss::from(on_loss).into(),
-        ..Default::default()
     }
 }
 
@@ -104,7 +102,6 @@ fn copy(
     let users = users.iter().map(|user| wire::VolumeUser {
         name: user.to_string(),
         on_loss: wire::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
-        ..Default::default()
     });
     wire::VolumeCopy {
         name: name.to_owned(),
@@ -116,7 +113,6 @@ fn copy(
         in_use: record.mounts_on(node).next().is_some(),
         node_down: state.is_down(node),
         fallback,
-        ..Default::default()
     }
 }
 

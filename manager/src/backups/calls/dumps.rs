@@ -9,7 +9,7 @@ use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
 
 use super::{BackupCalls, node_restore, outdated};
-use crate::backups::{sources, switch, too_old};
+use crate::backups::{sources, switch};
 use crate::decision::BackupOutput;
 use crate::plan::volumes::is_live;
 use crate::record::backups::millis;
@@ -28,12 +28,9 @@ pub(crate) fn command(
     let Some((service, node)) = state.service_named(name).zip(part.node) else {
         return Ok(None);
     };
-    let Some(command) = sources::dump_command(state, service) else {
+    let Some(command) = sources::dump_command(service) else {
         return Ok(None);
     };
-    if let Some(reason) = too_old(state, node) {
-        return Err(Status::failed_precondition(reason));
-    }
     // The run may have begun before the service had the command, with several databases in one part.
     if !sources::parts(state, service)
         .iter()
@@ -61,7 +58,6 @@ pub(crate) fn command(
         Some(task) => Ok(Some(wire::TaskCommand {
             task: task.id.to_bytes(),
             command: command.to_owned(),
-            ..Default::default()
         })),
         None if live.is_empty() => Err(Status::failed_precondition(reason)),
         None => Err(Status::aborted(reason)),
@@ -100,13 +96,11 @@ impl BackupCalls {
             load: Some(wire::TaskCommand {
                 task: task.to_bytes(),
                 command: command.to_owned(),
-                ..Default::default()
             }),
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
             tolerance,
-            ..Default::default()
         };
         drop(state);
 

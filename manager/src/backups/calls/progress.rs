@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use skep_proto::ids::NodeId;
 use skep_proto::wire;
-use tonic::Code;
 
 use super::{BackupCalls, MAX_NAMED};
 use crate::backups::unavailable;
@@ -20,14 +19,10 @@ impl BackupCalls {
     pub(super) async fn activity(&self, node: NodeId, service: Option<&str>) -> Option<String> {
         let request = wire::GetBackupProgressRequest {
             service: service.map(str::to_owned),
-            ..Default::default()
         };
         let call = async { self.client(node).await?.get_backup_progress(request).await };
-        match tokio::time::timeout(TIMEOUT, call).await.ok()? {
-            Ok(response) => Some(response.into_inner().progress),
-            Err(status) => (status.code() == Code::Unimplemented)
-                .then(|| "its release reports no progress".to_owned()),
-        }
+        let response = tokio::time::timeout(TIMEOUT, call).await.ok()?.ok()?;
+        Some(response.into_inner().progress)
     }
 
     /// Describes the active run of a service, or else the check of the repository.

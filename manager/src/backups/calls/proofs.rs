@@ -21,7 +21,6 @@ impl BackupCalls {
             repository: session.repository,
             part: check.passes % parts + 1,
             parts,
-            ..Default::default()
         };
         drop(state);
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 
@@ -22,9 +21,6 @@ impl<'a> Step<'a> {
     /// Returns their services, each with the number of tasks that run.
     pub(super) fn replace_readers(&mut self) -> BTreeMap<String, u32> {
         let mut services = BTreeMap::new();
-        if !self.state.supports(ClusterFeature::ProvenBackups) {
-            return services;
-        }
         for reader in binds::users(self.state, self.restore, self.restore.node) {
             self.changes.push(Change::SetDesired {
                 task: reader.task.id,

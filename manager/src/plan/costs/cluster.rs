@@ -4,8 +4,8 @@ use skep_proto::ids::NodeId;
 use skep_proto::task::LEASE;
 
 use super::{Effect, Kind, Review, listed};
+use crate::plan::Voters;
 use crate::plan::{Unresponsive, fence, own_images, volume_move, volumes};
-use crate::raft_store::Voters;
 use crate::state::backups::Phase;
 use crate::state::{State, Stop};
 

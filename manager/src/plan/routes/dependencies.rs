@@ -395,9 +395,6 @@ fn rank(site: &ServiceSpec, spec: &ServiceSpec, name: &str) -> Option<Rank> {
 
 /// The operations that store what the names of the served routes stand for.
 pub(crate) fn bind(state: &State, served: &Served) -> Vec<Operation> {
-    if !state.has_site_options() {
-        return Vec::new();
-    }
     let resolver = served.resolver(state);
     let mut sites: BTreeMap<ServiceId, BTreeMap<String, Binding>> = BTreeMap::new();
     for (site, route) in &served.routes {

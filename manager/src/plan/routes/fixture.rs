@@ -2,39 +2,16 @@
 
 use std::sync::Arc;
 
-use skep_proto::cluster::{Authority, Cluster, ClusterSpec, JoinSecrets};
-use skep_proto::ids::{ClusterId, ServiceId};
+use skep_proto::ids::ServiceId;
+use skep_proto::level::KNOWN;
 use skep_proto::spec::ServiceSpec;
-use skep_proto::time::WallTime;
 
 use crate::builders;
 use crate::state::routes::Settings;
 use crate::state::{Change, Entry, LogEntry, Operation, State};
 
-pub(crate) fn state_with(
-    feature_level: u32,
-    specs: &[&ServiceSpec],
-    settings: &[(&str, &str)],
-) -> State {
-    let cluster = Cluster {
-        id: ClusterId::new(1),
-        version: 0,
-        created: WallTime::default(),
-        spec: ClusterSpec::default(),
-        authority: Authority {
-            certificate: Vec::new(),
-            key: Vec::new(),
-        },
-        tokens: JoinSecrets {
-            worker: [1; 16],
-            manager: [2; 16],
-        },
-        feature_level,
-        incarnation: 1,
-        unlock: None,
-        rotation: None,
-        volume_moves: Vec::new(),
-    };
+pub(crate) fn state_with(specs: &[&ServiceSpec], settings: &[(&str, &str)]) -> State {
+    let cluster = builders::cluster(KNOWN);
     let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
     for (id, spec) in (1..).zip(specs) {
         let service = builders::service(ServiceId::new(id), (*spec).clone());

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::rollout::{Outcome, OutcomeState};
@@ -15,7 +14,7 @@ use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
 use super::trial::TaskReport;
-use super::{Served, ingress_address, traefik};
+use super::{ingress_address, traefik};
 use crate::state::State;
 
 /// How long the address of a task is kept from reuse for a proxy that does not confirm its removal.
@@ -40,7 +39,7 @@ pub struct ProxyReport {
     pub busy: BTreeSet<TaskId>,
     /// The recent responses of the sampled tasks, and the errors among them.
     pub samples: BTreeMap<TaskId, (u64, u64)>,
-    /// More about the sampled tasks. An older proxy has none.
+    /// More about the sampled tasks.
     pub(crate) tasks: BTreeMap<TaskId, TaskReport>,
     /// Those of `busy` that have begun to respond to all their requests.
     pub(crate) streaming: BTreeSet<TaskId>,
@@ -92,12 +91,11 @@ pub struct ProxyReports {
 }
 
 pub(crate) fn runs_proxy(state: &State, node: &Node) -> bool {
-    node.description.level >= ClusterFeature::Routes.level()
-        && state
-            .route_settings()
-            .constraints
-            .iter()
-            .all(|it| it.met_by(node))
+    state
+        .route_settings()
+        .constraints
+        .iter()
+        .all(|it| it.met_by(node))
 }
 
 /// The nodes that are up and run a proxy if there is a route.
@@ -105,21 +103,6 @@ pub(crate) fn proxy_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
     state
         .nodes()
         .filter(|it| it.status.state == NodeState::Up && runs_proxy(state, it))
-}
-
-/// Warns of the nodes whose release does not know an option or a setting that is in use.
-pub(crate) fn outdated_proxies(state: &State, served: &Served) -> Vec<String> {
-    let is_needed = state.route_settings().are_extended()
-        || served.routes.iter().any(|(_, route)| route.is_extended());
-    let outdated = proxy_nodes(state)
-        .filter(|node| is_needed && node.description.level < ClusterFeature::RouteOptions.level());
-    let warning = |node: &Arc<Node>| {
-        format!(
-            "node {} has an older release: its proxy ignores newer settings, and responds with 503 for routes with newer options",
-            node.description.hostname
-        )
-    };
-    outdated.map(warning).collect()
 }
 
 /// Whether a proxy may know a task. Its route may have been removed just now.

@@ -14,7 +14,6 @@ mod unserved;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::ROUTE;
 use skep_proto::route::{Route, TRAEFIK_ENABLE};
 use skep_proto::spec::ServiceSpec;
@@ -244,31 +243,6 @@ impl<'a> Reader<'a> {
             .unwrap_or_else(|why| Reading::refused(&why));
         reading.needs.remove(&spec.name);
 
-        // Until then, a leader of the last release may take over, and would withdraw the site.
-        let level = self
-            .state
-            .cluster()
-            .map_or(0, |cluster| cluster.feature_level);
-        let is_new = |ranked: &Ranked| {
-            let route = &ranked.route;
-            route.is_extended() || route.is_restricted() || route.strip || ranked.has_priority_label
-        };
-        let is_newer = |ranked: &Ranked| ranked.route.options.need_site_options();
-        for (feature, is_needed) in [
-            (
-                ClusterFeature::RouteOptions,
-                reading.routes.iter().any(is_new),
-            ),
-            (
-                ClusterFeature::SiteOptions,
-                reading.routes.iter().any(is_newer),
-            ),
-        ] {
-            if is_needed && let Err(why) = feature.require(level) {
-                reading = Reading::refused(&why);
-            }
-        }
-
         reading.guards = self.guards(&spec.labels);
         reading.uses = self
             .definitions
@@ -286,7 +260,7 @@ impl<'a> Reader<'a> {
             let specs = others
                 .chain(self.changed)
                 .filter(|spec| is_enabled(self.settings, &spec.labels));
-            Definitions::new(specs, self.settings, self.state.has_site_options())
+            Definitions::new(specs, self.settings)
         })
     }
 

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::RoutingOptions;
 use skep_proto::service::{Revision, Service, Update};
 use skep_proto::spec::ServiceSpec;
@@ -359,7 +358,6 @@ impl ProxyReports {
         let works =
             |report: &Arc<ProxyReport>| report.unreachable.is_none() && report.error.is_none();
         let mut reports = proxy_nodes(state)
-            .filter(|node| node.description.level >= ClusterFeature::RouteTrials.level())
             .map(|node| self.nodes.get(&node.id))
             .filter(|report| report.is_none_or(works))
             .peekable();

@@ -3,16 +3,14 @@
 use std::collections::BTreeMap;
 
 use skep_proto::drill::MINIMUM;
-use skep_proto::level::Feature;
 use skep_proto::service::Service;
 use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Task, TaskState};
 
 use super::{Guard, Refusal, max_unavailable, settings};
+use crate::plan::attempt;
 use crate::plan::data::has_local_data;
 use crate::plan::orchestrate::{Claim, claim};
-use crate::plan::{attempt, level};
-use crate::state::State;
 
 impl Guard<'_> {
     /// Refuses unless a task loses nothing by starting again on another node, and nothing else is replacing it.
@@ -46,7 +44,7 @@ impl Guard<'_> {
         if self.is_healthy(task) {
             let is_busy =
                 service.rebalance.is_some() || service.moving.len() >= max_unavailable(service);
-            if is_busy && moves_start_first(self.state, service) {
+            if is_busy && moves_start_first(service) {
                 return Err(Refusal::OtherMoves);
             }
             self.check_failures(service, task)?;
@@ -74,8 +72,6 @@ impl Guard<'_> {
 }
 
 /// Whether a task that is moved for an affinity rule runs until its replacement does.
-pub(in crate::plan) fn moves_start_first(state: &State, service: &Service) -> bool {
-    settings(service).order == UpdateOrder::StartFirst
-        && !service.spec.task.fenced
-        && level::reached(state, Feature::KeptTasks).is_ok()
+pub(in crate::plan) fn moves_start_first(service: &Service) -> bool {
+    settings(service).order == UpdateOrder::StartFirst && !service.spec.task.fenced
 }

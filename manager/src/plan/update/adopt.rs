@@ -2,18 +2,16 @@
 
 use std::sync::Arc;
 
-use skep_proto::level::Feature;
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use crate::plan::draft::Draft;
-use crate::plan::{attempt, filter, level};
+use crate::plan::{attempt, filter};
 use crate::state::{Change, State};
 
 /// Gives `task` the task spec in force if that needs no new container; says whether it did.
 pub(in crate::plan) fn adopt(draft: &mut Draft<'_>, service: &Service, task: &Task) -> bool {
-    let fits = fits(&draft.state, service, task)
-        && level::reached(&draft.state, Feature::KeptTasks).is_ok();
+    let fits = fits(&draft.state, service, task);
     if fits {
         draft.change(Change::PutTask(Arc::new(Task {
             template: service.template,

@@ -59,7 +59,7 @@ pub(super) fn choose<'a>(
             batch.awaits_restart = true;
             continue;
         }
-        let can_keep = prepare::can_keep(draft, service, update, tasks.slot);
+        let can_keep = prepare::can_keep(service, update, tasks.slot);
         let needs_place = match old.map_or(Ok(()), |old| guard.check(old, Purpose::Update)) {
             Ok(()) | Err(Refusal::NotReplaced) => false,
             // A task with data is placed where that is, or once its predecessor has stopped.

@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 
 use skep_proto::file::{File, FileId};
 use skep_proto::image::ImageRef;
-use skep_proto::level::Feature;
 use skep_proto::option::RoutingOptions;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
 
-use crate::plan::level;
 use crate::state::{State, pins, uses};
 
 /// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
@@ -123,11 +121,6 @@ pub(super) fn keep_rotations(
     target: &mut TaskSpec,
     failed: &BTreeSet<FileId>,
 ) -> Vec<String> {
-    // Below that level, a deploy cannot be told from a rotation.
-    if level::reached(state, Feature::RollbackTargets).is_err() {
-        return Vec::new();
-    }
-
     let before = target.clone();
     let mut notes = Vec::new();
     for (id, pinned) in pins(target) {

@@ -1,13 +1,11 @@
 //! Keeps the old task of a stop-first update running until the new one has a node, its image and a checked container. Pure.
 //!
-//! The old task is listed in [`Service::moving`], which lets its slot have a second task. A leader of an older release
-//! calls such a move off, and stops the old task at once.
+//! The old task is listed in [`Service::moving`], which lets its slot have a second task.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::image::{BUILT_IN, Digest};
-use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::resources::Resources;
 use skep_proto::service::{Service, Update};
@@ -19,7 +17,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::batch::Chosen;
 use super::failure;
 use crate::plan::draft::Draft;
-use crate::plan::{PullProgress, SessionState, filter, level, volumes};
+use crate::plan::{PullProgress, SessionState, filter, volumes};
 use crate::state::Change;
 
 /// Returns those of the `chosen` slots whose old task goes on running for now.
@@ -33,16 +31,13 @@ pub(super) fn keep_old_tasks(
         return BTreeSet::new();
     }
     // Along with the pull, a node has plugins create their volumes, and looks for containers that write to them.
-    let checks_volumes =
-        volumes::uses_plugin(&service.spec.task) || volumes::is_sole(&draft.state, service);
+    let checks_volumes = volumes::uses_plugin(&service.spec.task) || volumes::is_sole(service);
     let pulls_first = checks_volumes || may_lack_image(draft, service);
     let old = chosen.iter().filter(|it| {
         let running = it.tasks.running();
         let may_fail = pulls_first || running.is_some_and(|old| needs_check(service, old));
         it.needs_place
-            || may_fail
-                && a_failure_stops(update)
-                && can_keep(draft, service, update, it.tasks.slot)
+            || may_fail && a_failure_stops(update) && can_keep(service, update, it.tasks.slot)
     });
     let old: Vec<&Arc<Task>> = old.filter_map(|it| it.tasks.running()).collect();
     let current = draft.state.service(service.id);
@@ -75,12 +70,11 @@ fn needs_check(service: &Service, old: &Task) -> bool {
 }
 
 /// Whether the old task of a slot can go on running while the new one is prepared.
-pub(super) fn can_keep(draft: &Draft<'_>, service: &Service, update: &Update, slot: Slot) -> bool {
+pub(super) fn can_keep(service: &Service, update: &Update, slot: Slot) -> bool {
     update.config.order == UpdateOrder::StopFirst
         && !update.failed.contains(&slot)
         && service.spec.mode.replicas().is_some()
         && service.rebalance.is_none()
-        && level::reached(&draft.state, Feature::KeptTasks).is_ok()
         && !needs_place_of_old_task(service)
 }
 
@@ -119,8 +113,7 @@ pub(super) fn pending_pull(
     let (pulls, spec) = (draft.pulls?, &service.spec.task);
     let stops_early = old.status.state != TaskState::Running
         || takes_a_place(service)
-        || update.config.order == UpdateOrder::StopFirst
-            && !can_keep(draft, service, update, old.slot);
+        || update.config.order == UpdateOrder::StopFirst && !can_keep(service, update, old.slot);
     let node = draft.state.node(old.node?)?;
     let is_needed = stops_early
         && a_failure_stops(update)

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::level::Feature;
 use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
 use skep_proto::spec::{EndpointMode, FailureAction, ServiceSpec, UpdateOrder};
@@ -15,7 +14,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::rollback_target::{passed_over, served};
 use super::{canary, conflicts, inherit, pre_update_job, start_order};
 use crate::plan::routes::{requested, trial};
-use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, level, volumes};
+use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
 use crate::state::routes::is_route_label;
 use crate::state::{ApplyError, Change, Entry, State, sentences};
@@ -282,8 +281,8 @@ fn follow(
             && served(state, old)
             && !passed_over(old, &spec);
         if let Some(tried) = tried_routes {
-            abandon_routes(state, &mut new, tried);
-        } else if !served && level::reached(state, Feature::RollbackTargets).is_ok() {
+            abandon_routes(&mut new, tried);
+        } else if !served {
             let history = new.history.iter_mut().rev();
             for revision in history.take_while(|it| it.spec.same_tasks(&old.spec)) {
                 revision.abandoned = true;
@@ -312,7 +311,7 @@ fn follow(
         let before = old.update.as_ref().and_then(|update| update.before);
         let mut update = begin(state, old, &new, author.at, direction);
         if let Some(tried) = tried_routes {
-            abandon_routes(state, &mut new, tried);
+            abandon_routes(&mut new, tried);
             if direction != Direction::Back {
                 update.from = tried.from;
             }
@@ -384,11 +383,9 @@ fn has_new_routes(state: &State, service: &Service, update: &Update) -> bool {
 }
 
 /// Marks the revisions whose routes have not passed. The revision before them has the same tasks, and has worked.
-fn abandon_routes(state: &State, service: &mut Service, tried: &Update) {
-    if level::reached(state, Feature::RollbackTargets).is_ok() {
-        for revision in &mut service.history {
-            revision.abandoned |= revision.number > tried.from;
-        }
+fn abandon_routes(service: &mut Service, tried: &Update) {
+    for revision in &mut service.history {
+        revision.abandoned |= revision.number > tried.from;
     }
 }
 

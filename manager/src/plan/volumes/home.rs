@@ -8,7 +8,7 @@ use skep_proto::task::Slot;
 use super::{Subject, is_surplus};
 use crate::plan::filter;
 use crate::state::slot_volumes::SlotVolume;
-use crate::state::volumes::{Binding, Presence, Volume, is_pinned, reports_volumes};
+use crate::state::volumes::{Binding, Presence, Volume, is_pinned};
 use crate::state::{FAILURES_KEPT, State, VolumeUser};
 
 /// A copy of a volume.
@@ -183,17 +183,8 @@ impl<'a> Subject<'a> {
             |node: &Node| self.state.failures(self.service.id, node.id).len() >= FAILURES_KEPT;
         copies.retain(|(node, copy)| !(copy.empty && rejects(node)));
         if copies.len() > 1 {
-            // An older node does not tell a share from local data, so any of the copies has to do.
-            if let Some(old) = copies.iter().position(|(node, _)| !reports_volumes(node)) {
-                let active = copies
-                    .iter()
-                    .position(|(node, _)| filter::takes_tasks(node));
-                copies = Vec::from_iter(copies.get(active.unwrap_or(old)).copied());
-            } else {
-                let is_recent =
-                    |node: &Node, at| at >= Some(self.since) || self.state.is_down(node.id);
-                copies.retain(|(node, copy)| !(copy.empty && is_recent(node, copy.checked)));
-            }
+            let is_recent = |node: &Node, at| at >= Some(self.since) || self.state.is_down(node.id);
+            copies.retain(|(node, copy)| !(copy.empty && is_recent(node, copy.checked)));
         }
         let volume = name.to_owned();
         match copies.as_slice() {

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -14,7 +13,8 @@ use super::{Policy, Subject};
 use crate::plan::filter::{self, Unfit};
 use crate::plan::{Liveness, SessionState, stateful};
 use crate::state::State;
-use crate::state::volumes::{Presence, Volume, VolumeCopy, is_pinned, reports_volumes};
+use crate::state::legacy::Release;
+use crate::state::volumes::{Presence, Volume, VolumeCopy, is_pinned};
 
 /// Nodes that one message names.
 const MAX_NAMED: usize = 5;
@@ -84,11 +84,12 @@ pub(in crate::plan) fn place(
 
 /// A machine that was removed and has joined again may have the lost copy. The leader is about to ask it.
 fn unchecked_copy(state: &State, volume: &str, lost: NodeId) -> Option<Wait> {
-    if !(state.was_removed(lost) && state.supports(ClusterFeature::RejoinedCopies)) {
+    if !state.was_removed(lost) {
         return None;
     }
     let (node, _) = state.volume(volume)?.copies.iter().find(|(node, copy)| {
-        let responds = |node: &Node| node.status.state == NodeState::Up && reports_volumes(node);
+        let responds =
+            |node: &Node| node.status.state == NodeState::Up && Release::of(node).reports_volumes();
         let is_new = copy.presence == Presence::Listed && copy.checked.is_none() && !copy.outdated;
         is_new && state.node(**node).is_some_and(|node| responds(node))
     })?;
@@ -154,7 +155,6 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
         // An outdated copy is set aside first, which is impossible while others use it, and for external data.
         let blocked = copy.outdated
             && !(chosen || is_own)
-            && reports_volumes(node)
             && if copy.directory {
                 waits
             } else {

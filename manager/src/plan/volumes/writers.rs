@@ -4,7 +4,6 @@
 
 use skep_proto::expand::may_name_slot;
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, MountSource, STACK_LABEL, ServiceSpec, UpdateOrder};
@@ -17,9 +16,8 @@ use crate::state::volumes::{Mount, Volume, is_wanted};
 use crate::state::{State, VolumeUser};
 
 /// Whether a service has `--volume-writers one`.
-pub(crate) fn is_sole(state: &State, service: &Service) -> bool {
+pub(crate) fn is_sole(service: &Service) -> bool {
     VolumeWriters::of(&service.spec.labels) == Some(VolumeWriters::One)
-        && state.supports(ClusterFeature::VolumeWriters)
 }
 
 /// Whether no other slot of the service uses a volume name or a path. Replicas that share one do so on purpose.
@@ -32,7 +30,7 @@ fn is_per_slot(spec: &ServiceSpec, name: &str) -> bool {
 /// Returns a volume that keeps the updates of a service from starting the new task first.
 pub(in crate::plan) fn forbids_overlap<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
     let spec = &*service.spec;
-    if is_sole(state, service) {
+    if is_sole(service) {
         return spec
             .task
             .container
@@ -88,7 +86,7 @@ pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> 
 /// Says that `--volume-writers one` does not protect a volume that the nodes of a global service share.
 pub(crate) fn writer_on_each_node(state: &State, service: &Service) -> Option<String> {
     let spec = &*service.spec;
-    if !spec.mode.is_global() || !is_sole(state, service) {
+    if !spec.mode.is_global() || !is_sole(service) {
         return None;
     }
     let is_reported_shared = |name: &str| {
@@ -121,8 +119,8 @@ fn writers<'a>(
 /// Refuses a change after which the next task, or the job before it, would wait for another writer for good.
 pub(super) fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
     let (name, flag) = (&new.spec.name, VOLUME_WRITERS.flag);
-    let (is_new_sole, replaces_tasks) = (is_sole(state, new), !old.spec.same_tasks(&new.spec));
-    let becomes_sole = is_new_sole && !is_sole(state, old);
+    let (is_new_sole, replaces_tasks) = (is_sole(new), !old.spec.same_tasks(&new.spec));
+    let becomes_sole = is_new_sole && !is_sole(old);
 
     let job = |service: &Service| service.unfinished().and_then(Update::waits_for);
     if is_new_sole && job(new).is_some() && (becomes_sole || replaces_tasks || job(old).is_none()) {
@@ -183,7 +181,7 @@ impl Subject<'_> {
     /// The scheduler filter for `--volume-writers one`, of this service or of the one that writes already.
     pub(super) fn second_writer(&self, node: NodeId) -> Option<Unfit> {
         let state = self.state;
-        let is_own_sole = is_sole(state, self.service);
+        let is_own_sole = is_sole(self.service);
         self.volumes
             .iter()
             .filter(|volume| volume.writable)
@@ -197,9 +195,7 @@ impl Subject<'_> {
                     let service = mount.binding.service;
                     **user != self.user
                         && (is_own_sole
-                            || state
-                                .service(service)
-                                .is_some_and(|other| is_sole(state, other)))
+                            || state.service(service).is_some_and(|other| is_sole(other)))
                 })?;
                 Some(Unfit::SecondWriter(volume.name.clone(), other.to_string()))
             })

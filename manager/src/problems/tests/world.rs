@@ -17,11 +17,11 @@ use skep_proto::time::{ClusterTime, WallTime};
 use crate::builders;
 use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
 use crate::leader::decide::Decider;
+use crate::plan::Voters;
 use crate::plan::encryption::{self, EncryptionReports};
 use crate::plan::probes::ProbeReport;
 use crate::plan::{self, Author, Ids, Liveness};
 use crate::problems::{Facts, Tracker};
-use crate::raft_store::Voters;
 use crate::record::{decode_log_entry, encode_log_entry};
 use crate::state::{Change, LogEntry, Operation, Problem, State, VolumeOperation};
 

@@ -11,7 +11,7 @@ fn a_change_of_a_later_release_is_not_skipped() {
                 answer: Some(wire::answer::Answer::Done(wire::Done {})),
             }),
             changes: vec![wire::Change { change: None }],
-            ..v1::Entry::default()
+            ..wire::Entry::default()
         })),
     };
     let error = decode_entry(&record.encode_to_vec()).unwrap_err();

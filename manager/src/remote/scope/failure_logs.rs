@@ -61,7 +61,7 @@ impl Bearer<'_> {
         let tail = message.range.and_then(|range| range.tail);
         let range = wire::LogRange {
             tail: Some(tail.map_or(MAX_LINES, |tail| tail.min(MAX_LINES))),
-            ..v1::LogRange::default()
+            ..wire::LogRange::default()
         };
         Ok(wire::LogsRequest {
             references,

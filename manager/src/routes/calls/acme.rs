@@ -164,9 +164,7 @@ impl<'a> Acme<'a> {
             placed: wall_time(),
         };
         let put = orders::put(&self.calls.store.stale(), host, &open);
-        if let Some(put) = put {
-            self.calls.store_key(put).await.map_err(other)?;
-        }
+        self.calls.store_key(put).await.map_err(other)?;
         Ok((order, open.key))
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use skep_proto::file::Content;
-use skep_proto::level::ClusterFeature;
 use skep_proto::time::WallTime;
 
 use crate::record::stored;
@@ -55,11 +54,8 @@ pub(super) fn open(state: &State, wall: WallTime) -> BTreeMap<String, OpenOrder>
     orders
 }
 
-/// The operation that stores an order, and drops those that have ended. `None` while an older manager may lead.
-pub(super) fn put(state: &State, host: &str, new: &OpenOrder) -> Option<RouteOperation> {
-    ClusterFeature::AcmeOrders
-        .require(state.cluster()?.feature_level)
-        .ok()?;
+/// The operation that stores an order, and drops those that have ended.
+pub(super) fn put(state: &State, host: &str, new: &OpenOrder) -> RouteOperation {
     let mut orders = Vec::from_iter(open(state, new.placed));
     orders.sort_by_key(|(_, order)| std::cmp::Reverse(order.placed));
     orders.truncate(MAX_ORDERS - 1);
@@ -77,7 +73,7 @@ pub(super) fn put(state: &State, host: &str, new: &OpenOrder) -> Option<RouteOpe
     }
     let version = state.route_key(NAME).map_or(0, |(version, _)| *version);
     let content = Content::new(stored.encode_to_vec());
-    Some(RouteOperation::PutKey(NAME.to_owned(), version, content))
+    RouteOperation::PutKey(NAME.to_owned(), version, content)
 }
 
 #[cfg(test)]
@@ -97,11 +93,10 @@ mod tests {
             key: key.to_owned(),
             placed: now,
         };
-        assert!(put(&state_with(7, &[], &[]), "a.test", &order("key a")).is_none());
 
-        let mut state = state_with(8, &[], &[]);
+        let mut state = state_with(&[], &[]);
         for (host, key) in [("a.test", "key a"), ("b.test", "key b")] {
-            let operation = put(&state, host, &order(key)).unwrap();
+            let operation = put(&state, host, &order(key));
             apply(&mut state, operation.into());
             // Both get the certificate for the first key.
             let record = Certificate {

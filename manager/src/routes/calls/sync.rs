@@ -216,7 +216,6 @@ impl RouteCalls {
             index: desired.index,
             table: table.map(|it| it.since(&link.sent)),
             sampled: desired.sampled.clone(),
-            ..Default::default()
         };
         // After any failure, the next call has the whole table.
         let status = link.client.sync_proxy(request).await?.into_inner();

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::{ROUTE, RoutingOptions};
-use skep_proto::route::{DEFAULT_CERTIFICATE, ErrorPage, Route};
+use skep_proto::route::{DEFAULT_CERTIFICATE, Route};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire;
@@ -46,10 +45,6 @@ impl Table {
     }
 
     fn add_routes(&mut self, state: &State, served: &Served) {
-        // An older proxy would stop serving a site that it has served without its sign-in page.
-        let skips_pages = state.route_settings().skips_error_pages()
-            && routes::proxy_nodes(state)
-                .any(|node| node.description.level < ClusterFeature::SiteOptions.level());
         let exact = served.routes.iter().filter(|(_, route)| route.exact);
         let exact_hosts = BTreeSet::from_iter(exact.map(|(_, route)| &route.host));
         let mut by_service = BTreeMap::new();
@@ -63,12 +58,8 @@ impl Table {
                     Some(tasks.on_port(*port))
                 });
             let is_router = !service.spec.labels.contains_key(ROUTE.label);
-            let mut text = if skips_pages && is_router {
-                without_page(route)
-            } else {
-                route.to_string()
-            };
-            // An older proxy takes an exact path for a prefix, and might prefer another route of the host. With an option that
+            let mut text = route.to_string();
+            // An outdated proxy takes an exact path for a prefix, and might prefer another route of the host. With an option that
             // it does not know, it serves none of them.
             if !route.exact && exact_hosts.contains(&route.host) {
                 text.push_str(",exact=false");
@@ -86,7 +77,6 @@ impl Table {
                 backends: tasks.of_route(route),
                 users: users.map(|(_, it)| it.bytes().to_vec()).unwrap_or_default(),
                 expects_backends: tasks.expects_backends,
-                ..Default::default()
             };
             self.routes.insert(route.url(), entry);
             if let Some(issued) = route
@@ -131,12 +121,6 @@ pub fn proxy_table(state: &State) -> wire::ProxyTable {
     table.since(&Table::default())
 }
 
-fn without_page(route: &Route) -> String {
-    let mut route = route.clone();
-    route.options.error_page = ErrorPage::default();
-    route.to_string()
-}
-
 fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> wire::ProxyTable {
     wire::ProxyTable {
         http_port: settings.ports[0].into(),
@@ -155,7 +139,6 @@ fn head(settings: &Settings, challenges: BTreeMap<String, String>) -> wire::Prox
                 .map(|driver| driver.name)
                 .unwrap_or_default(),
             options: settings.log_options.clone(),
-            ..Default::default()
         }),
         ..Default::default()
     }
@@ -202,7 +185,6 @@ impl Tasks {
                 strip: Some(backend.strip),
                 trial_requests: if is_on_trial { self.min_requests } else { 0 },
                 is_fallback: backend.is_fallback,
-                ..Default::default()
             }
         });
         backends.collect()

@@ -31,7 +31,7 @@ impl State {
         self.apply_with(index, entry, &[])
     }
 
-    /// Like [`State::apply`], for an entry of any feature level.
+    /// Like [`State::apply`], for an entry with operations.
     pub fn apply_log_entry(&mut self, index: u64, entry: &LogEntry) -> Outcome {
         self.apply_with(index, &entry.entry, &entry.operations)
     }

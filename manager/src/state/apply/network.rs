@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 use skep_proto::ids::NetworkId;
-use skep_proto::level::{FIRST, Feature};
 use skep_proto::network::{Network, OVERLAY_MTU, WIREGUARD_OVERHEAD};
 use skep_proto::node::NodeState;
 use skep_proto::service::Service;
@@ -161,9 +160,7 @@ impl State {
         if let Some(user) = self.containers_on(id).next() {
             return Err(super::container::in_use(object(), user));
         }
-        // Gated by feature level, because older managers must reach the same result.
-        let level = self.cluster().map_or(FIRST, |it| it.feature_level);
-        let past_lets_go = level >= Feature::PastNetworks.level();
+        let past_lets_go = self.rules().frees_networks_of_finished_tasks();
         let holds = |it: &&Arc<Service>| !past_lets_go || self.is_on(it, id);
         if let Some(service) = self.services_on(id).find(holds) {
             let mut user = format!("service \"{}\"", service.spec.name);
@@ -183,7 +180,7 @@ impl State {
                 user,
             });
         }
-        let frees_gateways = level >= Feature::CustomIngress.level();
+        let frees_gateways = self.rules().frees_gateways();
         let of_task = |(_, holder): &(Ipv4Addr, Holder)| match holder {
             Holder::Task(_) => true,
             Holder::Node(_) => !frees_gateways,

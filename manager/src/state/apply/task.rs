@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
@@ -161,7 +160,7 @@ impl State {
             && !times.drained
             && (task.status.state, task.desired) == (TaskState::Running, TaskState::Shutdown)
             && task.lease_end.is_none()
-            && self.supports(ClusterFeature::ReturningTasks)
+            && self.rules().lets_lost_tasks_return()
             && !self.has_run_since(task)
             && self.has_current_volumes(task)
     }

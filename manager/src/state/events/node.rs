@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::cluster::Cluster;
 use skep_proto::event::{Action, EventKind};
 use skep_proto::host_problem::HostProblem;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::{Node, NodeState};
 
 use super::PendingEvent;
@@ -85,9 +84,7 @@ pub(super) fn notes(state: &State, old: Option<&Node>, new: Option<&Node>) -> Ve
 
 /// Returns an event for each problem of the machine that has appeared, changed or gone.
 fn problems(state: &State, old: &Node, new: &Node) -> Vec<PendingEvent> {
-    // All managers must derive the same events.
-    if state.cluster().map(|it| it.feature_level) < Some(ClusterFeature::HostProblemEvents.level())
-    {
+    if !state.rules().has_host_problem_events() {
         return Vec::new();
     }
     let event = |kind: &HostProblem| {

@@ -27,8 +27,7 @@ const DEFAULTS: [(&str, &str); 10] = [
     ("traefik-https", ""),
 ];
 
-/// The settings that need `ClusterFeature::RouteOptions`. They are stored only while they are set, because an older manager
-/// cannot read a record that names one.
+/// The settings that are stored only while they are set. The records of feature level 7 lack them.
 const LATER: [&str; 13] = [
     "access-log",
     "access-log-driver",
@@ -269,11 +268,6 @@ impl Settings {
         self.text("traefik-skip-error-pages").is_some()
     }
 
-    /// Whether they need `ClusterFeature::RouteOptions`.
-    pub(crate) fn are_extended(&self) -> bool {
-        LATER.iter().any(|name| self.texts.contains_key(*name))
-    }
-
     /// All settings, with those that are not stored.
     pub(crate) fn shown(&self, with_secrets: bool) -> BTreeMap<String, String> {
         let mut all = BTreeMap::from(LATER.map(|name| (name.to_owned(), String::new())));
@@ -375,7 +369,6 @@ mod tests {
         assert_eq!(changed.ports, [8080, 443]);
         assert_eq!(set(changed, "http-port", "").unwrap(), default);
         let logged = set(default.clone(), "access-log", "on").unwrap();
-        assert!(logged.are_extended() && !default.are_extended());
         assert_eq!(set(logged, "access-log", "off").unwrap(), default);
         for (name, text) in [
             ("http-port", "443"),

@@ -1,7 +1,6 @@
 //! The steps that all changes to the record of a volume share. Pure.
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::ClusterFeature;
 
 use super::{Binding, Presence, Volume, VolumeEvent, VolumeUser};
 use crate::state::State;
@@ -94,7 +93,7 @@ impl VolumeEdit<'_> {
     /// beside the data, where it outlasts the node's ID.
     pub(super) fn note_current(&mut self, node: NodeId) {
         let state = self.state;
-        if state.supports(ClusterFeature::RejoinedCopies)
+        if state.rules().has_rejoined_copies()
             && self
                 .volume
                 .users_on(node)

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 use skep_proto::task::TaskState;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::{Presence, VolumeEdit};
 use crate::state::State;
+use crate::state::legacy::Rules;
 use crate::state::slot_volumes::owned_by_task;
 
 fn finished(cluster: &Cluster) -> impl Iterator<Item = &VolumeMove> {
@@ -98,8 +98,7 @@ impl State {
         let Some(new) = self.cluster().filter(|_| self.records_volumes()).cloned() else {
             return;
         };
-        let level = ClusterFeature::VolumeWriters.level();
-        if old.feature_level < level && new.feature_level >= level {
+        if !Rules::of(old).limits_volume_writers() && Rules::of(&new).limits_volume_writers() {
             self.note_start_first_services();
         }
         if new.incarnation != old.incarnation {

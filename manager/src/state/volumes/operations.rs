@@ -1,7 +1,6 @@
 //! The changes to the records of volumes that follow from no other object. Pure.
 
 use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::ClusterTime;
 
@@ -178,7 +177,7 @@ impl State {
             on_loss,
             ..VolumeSettings::default()
         });
-        if self.supports(ClusterFeature::VolumeWriters) {
+        if self.rules().limits_volume_writers() {
             self.note_start_first_services();
         }
         self.adopt_copies();

@@ -6,18 +6,18 @@
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, ServiceId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::node::Node;
 
-use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser, reports_volumes};
+use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser};
 use crate::state::State;
+use crate::state::legacy::Release;
 
 impl State {
     /// `is_of_old_backup`: the state may be from before the nodes were upgraded, so it does not tell which can report.
     pub(super) fn begin_restore(&mut self, is_of_old_backup: bool) {
         let nodes = self
             .nodes()
-            .filter(|it| is_of_old_backup || reports_volumes(it));
+            .filter(|it| is_of_old_backup || Release::of(it).reports_volumes());
         let restore = Restore {
             index: self.applied(),
             pending: nodes.map(|it| it.id).collect(),
@@ -32,7 +32,7 @@ impl State {
     pub(super) fn pending_ids_of(&self, id: NodeId) -> Vec<NodeId> {
         let restore = self
             .volume_restore()
-            .filter(|_| self.supports(ClusterFeature::RejoinedCopies));
+            .filter(|_| self.rules().has_rejoined_copies());
         let (Some(restore), Some(node)) = (restore, self.node(id)) else {
             return Vec::new();
         };
@@ -48,7 +48,7 @@ impl State {
 
     /// Has a machine report under its new node ID in place of its former one.
     pub(super) fn await_same_machine(&mut self, node: &Node) {
-        if reports_volumes(node) && !self.pending_ids_of(node.id).is_empty() {
+        if Release::of(node).reports_volumes() && !self.pending_ids_of(node.id).is_empty() {
             self.edit_volume_settings(|settings| {
                 if let Some(restore) = &mut settings.restore {
                     restore.pending.insert(node.id);
@@ -113,7 +113,7 @@ impl VolumeEdit<'_> {
     /// again, or when a backup is restored on it.
     pub(super) fn take_over(&mut self, node: NodeId, report: &CopyReport) {
         let state = self.state;
-        if state.supports(ClusterFeature::RejoinedCopies)
+        if state.rules().has_rejoined_copies()
             && report
                 .former_node
                 .is_some_and(|former| state.was_removed(former))
@@ -183,7 +183,7 @@ impl VolumeEdit<'_> {
             match self.volume.users.get(user) {
                 Some(binding) if binding.generation > *index => {
                     // A removed service is forgotten with its node. An orphan that never ran may have bound it again.
-                    let is_forgotten = state.supports(ClusterFeature::Conditions)
+                    let is_forgotten = state.rules().forgets_removed_volume_users()
                         && Some(binding.node) == report.former_node
                         && state.service_named(&user.service).is_none();
                     newer_nodes.extend((!is_forgotten).then_some(binding.node));
@@ -241,7 +241,7 @@ impl VolumeEdit<'_> {
         };
         if known.generation < generation {
             // The start may be that of a later service with the same name, which the backup lacks.
-            let is_gone = self.state.supports(ClusterFeature::RejoinedCopies)
+            let is_gone = self.state.rules().has_rejoined_copies()
                 && self
                     .state
                     .service(known.service)

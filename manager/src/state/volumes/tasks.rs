@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::ClusterFeature;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_plugin::{Scope, scope_on};
 
-use super::{Binding, Mount, Presence, VolumeEdit, VolumeUser, is_pinned, reports_volumes};
+use super::{Binding, Mount, Presence, VolumeEdit, VolumeUser, is_pinned};
 use crate::state::State;
+use crate::state::legacy::Release;
 use crate::state::slot_volumes::{self, SlotVolume};
 
 /// The number of users of a volume that are remembered although their service is gone.
@@ -217,7 +217,7 @@ impl VolumeEdit<'_> {
             && self
                 .state
                 .node(new.node)
-                .is_some_and(|it| reports_volumes(it))
+                .is_some_and(|it| Release::of(it).reports_volumes())
             && self.volume.is_idle(self.state, new.node)
         {
             self.set_aside(new.node);
@@ -284,7 +284,7 @@ impl VolumeEdit<'_> {
         }
 
         // Only the first task there may have run. If the machine joins again, its copy need not have seen the others.
-        if self.state.supports(ClusterFeature::Conditions) {
+        if self.state.rules().binds_to_first_orphan() {
             let own = self.volume.mounts_of(user).map(|(_, other)| other.binding);
             for other in own.filter(|other| other.node == node) {
                 mount.binding.generation = mount.binding.generation.min(other.generation);
@@ -299,7 +299,7 @@ impl VolumeEdit<'_> {
         mount.binds
             && mount.binding.writable
             && !self.volume.copies.values().any(|copy| copy.shared)
-            && self.state.supports(ClusterFeature::Conditions)
+            && self.state.rules().reports_lost_writes()
     }
 
     fn start(&mut self, user: &VolumeUser, mount: Mount) {
@@ -344,7 +344,7 @@ impl VolumeEdit<'_> {
         };
         // A new service goes to another node than one that is up only because a user has sent it there.
         let is_chosen = known.service != new.service && !self.state.is_down(known.node);
-        self.state.supports(ClusterFeature::Conditions)
+        self.state.rules().reports_lost_writes()
             && known.writable
             && self.state.host(known.node) != self.state.host(new.node)
             && !(is_chosen || is_shared(known.node) || is_shared(new.node))

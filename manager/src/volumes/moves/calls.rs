@@ -13,12 +13,12 @@ use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_transfer_client::VolumeTransferClient;
 use skep_proto::wire::{self, WireId};
 use tokio::time::{Instant, timeout};
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
 
 use crate::decision::{MoveStep, Output};
 use crate::raft_store::RaftStore;
-use crate::state::volumes::{aside_name, reports_volumes};
+use crate::state::volumes::aside_name;
 use crate::streams::NodeChannels;
 use crate::volumes::moves;
 
@@ -132,7 +132,6 @@ impl MoveCalls {
                 left_by,
                 same_volume: last_move == Some(left_by),
                 new_name: aside_name(name, self.store.stale().applied()),
-                ..Default::default()
             };
             // It takes as long as one read of the copy. A cancellation or the loss of a node ends the step.
             let channel = self.nodes.open(record.to).await?;
@@ -147,16 +146,8 @@ impl MoveCalls {
         Ok(())
     }
 
-    /// Returns the last move that has verified a node's copy, if its release can tell.
+    /// Returns the last move that has verified a node's copy.
     async fn last_move(&self, node: NodeId, name: &str) -> Result<Option<u64>, Status> {
-        let can_tell = self
-            .store
-            .stale()
-            .node(node)
-            .is_some_and(|node| reports_volumes(node));
-        if !can_tell {
-            return Ok(None);
-        }
         let message = wire::InspectCopiesRequest {
             names: vec![name.to_owned()],
             node: skep_proto::wire::WireId::to_bytes(node),
@@ -218,13 +209,10 @@ impl MoveCalls {
             .unwrap_or_else(|_| Err(no_response()))
         {
             Ok(response) => Ok(response.into_inner().names),
-            Err(status) => Err(Status::failed_precondition(match status.code() {
-                Code::Unimplemented => format!(
-                    "the release of node {} cannot move volumes; upgrade it",
-                    node.description.hostname
-                ),
-                _ => format!("cannot move volumes: {}", status.message()),
-            })),
+            Err(status) => Err(Status::failed_precondition(format!(
+                "cannot move volumes: {}",
+                status.message()
+            ))),
         }
     }
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
@@ -12,11 +11,11 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::{all, edited, find, forget_left_on, host, uses};
 use crate::plan::affinity::Rules;
 use crate::plan::filter::{self, Unfit};
+use crate::plan::level;
 use crate::plan::stop::{Conditions, Guard, Purpose, Refusal};
 use crate::plan::volume_move::placement::{claims, holds, is_old_copy, lists, slot_node};
 use crate::plan::volumes;
 use crate::state::slot_volumes::{self, SlotVolume};
-use crate::state::volumes::reports_volumes;
 use crate::state::{Change, State};
 
 /// Maximum number of volume names in all records, which share one log entry.
@@ -320,8 +319,7 @@ pub fn start(state: &State, new: VolumeMove) -> Option<Change> {
 /// node reuses or renames the copy before the transfer starts.
 pub(crate) fn replaced_by(state: &State, record: &VolumeMove, name: &String) -> Option<u64> {
     let target = state.node(record.to)?;
-    let is_supported = state.records_volumes() && reports_volumes(target);
-    if record.phase != MovePhase::Copying || !is_supported || !lists(target, name) {
+    if record.phase != MovePhase::Copying || !lists(target, name) {
         return None;
     }
     let volume = state.volume(name)?;
@@ -336,9 +334,7 @@ pub(crate) fn replaced_by(state: &State, record: &VolumeMove, name: &String) -> 
         return Some(earlier.id);
     }
     let copy = volume.copies.get(&record.to)?;
-    let can_rename = target.description.level >= ClusterFeature::RejoinedCopies.level();
-    (copy.outdated && !copy.is_external() && can_rename && volume.is_idle(state, record.to))
-        .then_some(NO_MOVE)
+    (copy.outdated && !copy.is_external() && volume.is_idle(state, record.to)).then_some(NO_MOVE)
 }
 
 /// Returns why a move cannot start or go on.
@@ -352,11 +348,7 @@ pub(super) fn obstacle(
         Some(node) if node.status.state != NodeState::Up => {
             Err(format!("node {} is down", host(state, id)))
         }
-        Some(node) if !node.description.knows(Feature::VolumeMoves) => Err(format!(
-            "the release of node {} cannot move volumes; upgrade it",
-            host(state, id)
-        )),
-        Some(node) => Ok(node),
+        Some(node) => level::outdated_reason(node).map_or(Ok(node), Err),
     };
     let (from, to) = match member(record.from).and_then(|from| Ok((from, member(record.to)?))) {
         Ok(nodes) => nodes,

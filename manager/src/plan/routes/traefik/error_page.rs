@@ -8,8 +8,6 @@ use super::{Options, items};
 /// Why a page cannot be served.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unsupported {
-    #[error("not all managers support error pages")]
-    Level,
     #[error("a second error page on one router is not supported")]
     Second,
     #[error("the option {0:?} is not supported")]
@@ -41,9 +39,6 @@ pub(super) fn read(
     options: &Options<'_>,
     definitions: &Definitions<'_>,
 ) -> Result<Page, Unsupported> {
-    if !definitions.has_error_pages {
-        return Err(Unsupported::Level);
-    }
     let text = |option: &str| options.get(option).copied().unwrap_or_default();
     let found = definitions.find_service(text("service"));
     let (service, port) = found.ok_or_else(|| Unsupported::Service(text("service").to_owned()))?;

@@ -24,7 +24,6 @@ pub(super) struct Definitions<'a> {
     in_labels: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
     in_settings: BTreeMap<&'a str, Options<'a>>,
     skips_error_pages: bool,
-    pub has_error_pages: bool,
     /// Traefik's services, each with the name of the service that defines it.
     services: BTreeMap<&'a str, Vec<(&'a str, Options<'a>)>>,
     /// The names that were looked up, also in vain.
@@ -32,11 +31,7 @@ pub(super) struct Definitions<'a> {
 }
 
 impl<'a> Definitions<'a> {
-    pub fn new(
-        specs: impl Iterator<Item = &'a ServiceSpec>,
-        settings: &'a Settings,
-        has_error_pages: bool,
-    ) -> Self {
+    pub fn new(specs: impl Iterator<Item = &'a ServiceSpec>, settings: &'a Settings) -> Self {
         let mut services: BTreeMap<_, Vec<_>> = BTreeMap::new();
         let mut in_labels: BTreeMap<_, Vec<_>> = BTreeMap::new();
         for spec in specs {
@@ -57,7 +52,6 @@ impl<'a> Definitions<'a> {
             in_labels,
             in_settings: objects(&settings.middlewares, ""),
             skips_error_pages: settings.skips_error_pages(),
-            has_error_pages,
             services,
             lookups: RefCell::default(),
         }

@@ -4,7 +4,6 @@
 
 use std::sync::Arc;
 
-use skep_proto::level;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
 
 use super::*;
@@ -33,7 +32,7 @@ fn spec(name: &str, more: &str) -> ServiceSpec {
     spec
 }
 
-fn state_at(feature_level: u32, specs: &[&ServiceSpec]) -> State {
+fn state(specs: &[&ServiceSpec]) -> State {
     let settings = [
         ("traefik-http", "web"),
         ("traefik-https", "websecure"),
@@ -41,11 +40,7 @@ fn state_at(feature_level: u32, specs: &[&ServiceSpec]) -> State {
         ("traefik-selector", "constraint-label=public"),
         ("traefik-middleware", "zip.compress=true"),
     ];
-    state_with(feature_level, specs, &settings)
-}
-
-fn state(specs: &[&ServiceSpec]) -> State {
-    state_at(level::KNOWN, specs)
+    state_with(specs, &settings)
 }
 
 /// The served routes, without the options that all have.
@@ -81,7 +76,7 @@ fn a_service_without_the_enable_label_is_served_only_if_that_is_the_default() {
             ("traefik-https", "websecure"),
             ("traefik-exposed-by-default", default),
         ];
-        let state = state_with(level::KNOWN, &[spec], &settings);
+        let state = state_with(&[spec], &settings);
         assert_eq!(
             served(&state).routes.len(),
             routes,
@@ -102,7 +97,7 @@ fn error_pages_are_left_out_only_on_request() {
             ("traefik-https", "websecure"),
             ("traefik-skip-error-pages", skips),
         ];
-        let state = state_with(level::KNOWN, &[&spec], &settings);
+        let state = state_with(&[&spec], &settings);
         assert_eq!(served(&state).routes.len(), routes, "{skips}");
     }
 }
@@ -400,12 +395,6 @@ fn a_wider_route_does_not_get_the_path_of_a_blocked_router() {
 }
 
 #[test]
-fn middlewares_wait_for_all_managers() {
-    let served = served(&state_at(7, &[&spec("web", "routers.a.middlewares=lan")]));
-    assert!(served.routes.is_empty() && served.refused[0].1.contains("not all managers"));
-}
-
-#[test]
 fn http_redirects_or_is_named_if_only_https_is_protected() {
     let plain =
         "routers.a.middlewares=lan\nrouters.b.entrypoints=web\nrouters.b.rule=Host(`a.test`)";
@@ -439,11 +428,7 @@ fn a_new_middleware_does_not_replace_the_protection_of_another_site() {
         ("traefik-https", "websecure"),
         ("traefik-middleware", "m.ipallowlist.sourcerange=10.0.0.1"),
     ];
-    let state = state_with(
-        level::KNOWN,
-        &[&spec("site", "routers.a.middlewares=m")],
-        &settings,
-    );
+    let state = state_with(&[&spec("site", "routers.a.middlewares=m")], &settings);
     for (definition, is_refused) in [
         ("compress=true", true),
         ("ipallowlist.sourcerange=0.0.0.0/0", true),
@@ -508,11 +493,10 @@ fn a_sign_in_page_is_served_or_its_loss_is_named() {
         "login",
         "routers.a.rule=Host(`login.test`)\nrouters.a.service=pages\nservices.pages.loadbalancer.server.port=4180",
     );
-    for (feature_level, service, skips, has_page) in [
-        (9, "pages", "off", true),
-        (9, "pages@swarm", "on", true),
-        (9, "pages@file", "on", false),
-        (8, "pages", "on", false),
+    for (service, skips, has_page) in [
+        ("pages", "off", true),
+        ("pages@swarm", "on", true),
+        ("pages@file", "on", false),
     ] {
         let labels = format!(
             "routers.a.middlewares=e,m\nmiddlewares.m.forwardauth.address=http://login\n\
@@ -522,11 +506,7 @@ fn a_sign_in_page_is_served_or_its_loss_is_named() {
             ("traefik-https", "websecure"),
             ("traefik-skip-error-pages", skips),
         ];
-        let served = served(&state_with(
-            feature_level,
-            &[&spec("site", &labels), &login],
-            &settings,
-        ));
+        let served = served(&state_with(&[&spec("site", &labels), &login], &settings));
         assert_eq!(served.routes.len(), 2);
         assert_eq!(
             served.page(&served.routes[0].1).map(|page| page.port),
@@ -556,7 +536,7 @@ fn a_login_may_be_named_by_the_url_of_its_open_route() {
 }
 
 #[test]
-fn sticky_cookies_are_read_once_all_managers_know_them() {
+fn sticky_cookies_are_read() {
     for (options, fields) in [
         ("=true", "sticky=,sticky-attributes=Path=/"),
         (
@@ -570,11 +550,6 @@ fn sticky_cookies_are_read_once_all_managers_know_them() {
                 .map(|option| format!("services.a.loadbalancer.sticky.cookie{option}\n")),
         );
         assert_eq!(routes(&labels), format!("https://a.test,{fields}"));
-        assert!(
-            served(&state_at(8, &[&spec("web", &labels)]))
-                .routes
-                .is_empty()
-        );
     }
 }
 
