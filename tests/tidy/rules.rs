@@ -74,7 +74,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 34] = [
+const API_BOUNDARY: [&str; 32] = [
     "manager/src/testing/stacks.rs",
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
@@ -84,7 +84,6 @@ const API_BOUNDARY: [&str; 34] = [
     "proto/",
     "manager/src/api",
     "manager/src/backups/calls",
-    "manager/src/compat/",
     "manager/src/rpc/",
     "manager/src/images/calls",
     "manager/src/routes/calls",
@@ -100,7 +99,6 @@ const API_BOUNDARY: [&str; 34] = [
     "manager/src/ca/",
     "worker/src/",
     "deploy/src/client.rs",
-    "deploy/src/compat.rs",
     "deploy/src/query.rs",
     "deploy/src/rollout/explain.rs",
     "deploy/src/rollout/follow.rs",
@@ -406,15 +404,13 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
     let layer_of = |name: &str| WORKER_LAYERS.iter().find(|it| it.0 == name).map(|it| it.1);
     let module = path.strip_prefix("worker/src/");
     let module = module.and_then(|rest| words(rest).next());
-    let Some(module) = module.filter(|it| !is_test(path) && !["lib", "compat"].contains(it)) else {
+    let Some(module) = module.filter(|it| !is_test(path) && *it != "lib") else {
         return Vec::new();
     };
     let Some(layer) = layer_of(module) else {
         return vec![format!("{module} belongs into one of the worker's layers")];
     };
-    let is_allowed = |name: &str| {
-        name == module || name == "compat" || layer_of(name).is_some_and(|it| it < layer)
-    };
+    let is_allowed = |name: &str| name == module || layer_of(name).is_some_and(|it| it < layer);
     let mut wrong = Vec::new();
     for (number, line) in numbered(text) {
         let imported = line.split("crate::").skip(1);
@@ -431,39 +427,62 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
     wrong
 }
 
-/// Modules of `manager/src` with their layers. None imports a higher layer, and no feature imports another.
-const MANAGER_LAYERS: [(&str, u8); 17] = [
-    ("api", 6),
-    ("dispatch", 5),
-    ("leader", 4),
-    ("backups", 3),
-    ("cron", 3),
-    ("drills", 3),
-    ("images", 3),
-    ("maintenance", 3),
-    ("notify", 3),
-    ("routes", 3),
-    ("scaling", 3),
-    ("stacks", 3),
-    ("volumes", 3),
-    ("decision", 2),
-    ("problems", 2),
-    ("plan", 1),
-    ("state", 0),
+/// The modules of `manager/src`, from the lowest layer to the highest. Each imports only itself and lower layers, so no
+/// feature imports another.
+const MANAGER_LAYERS: [&[&str]; 15] = [
+    &[
+        "actor",
+        "builders",
+        "leader_state",
+        "memo",
+        "metrics",
+        "peers",
+    ],
+    &["state"],
+    &["record"],
+    &["plan", "raft"],
+    &["decision", "problems", "raft_store"],
+    &["admit", "recovery", "rpc"],
+    &["access", "ca"],
+    &["streams"],
+    &[
+        "backups",
+        "cron",
+        "drills",
+        "images",
+        "maintenance",
+        "notify",
+        "routes",
+        "runs",
+        "scaling",
+        "stacks",
+        "volumes",
+    ],
+    &["leader"],
+    &["dispatch"],
+    &["api"],
+    &["remote"],
+    &["manager"],
+    &["testing"],
 ];
 
 fn manager_imports_go_down(path: &str, text: &str) -> Vec<String> {
     let layer_of = |name: &str| {
-        let found = MANAGER_LAYERS.iter().find(|(module, _)| *module == name);
-        found.map(|(_, layer)| *layer)
+        MANAGER_LAYERS
+            .iter()
+            .position(|layer| layer.contains(&name))
     };
-    let module = path.strip_prefix("manager/src/").filter(|_| !is_test(path));
-    let module = module
-        .and_then(|rest| words(rest).next())
-        .unwrap_or_default();
-    let Some(layer) = layer_of(module) else {
+    let module = path.strip_prefix("manager/src/");
+    let module = module.and_then(|rest| words(rest).next());
+    let Some(module) = module.filter(|module| !is_test(path) && *module != "lib") else {
         return Vec::new();
     };
+    let Some(layer) = layer_of(module) else {
+        return vec![format!("{module} belongs into one of the manager's layers")];
+    };
+    // What `lib.rs` re-exports has no layer, so it is refused too.
+    let is_allowed =
+        |name: &str| name == module || layer_of(name).is_some_and(|other| other < layer);
 
     let mut wrong = Vec::new();
     let product = text
@@ -472,10 +491,13 @@ fn manager_imports_go_down(path: &str, text: &str) -> Vec<String> {
         .unwrap_or(text);
     for (number, line) in numbered(product) {
         for rest in line.split("crate::").skip(1) {
-            let count = if rest.starts_with('{') { usize::MAX } else { 1 };
-            let above = words(rest).take(count).filter(|name| {
-                *name != module && layer_of(name).is_some_and(|other| other >= layer)
-            });
+            let names = match rest.trim_end() {
+                // The modules are on the next lines, which this rule would not see.
+                "{" => vec!["a group of modules"],
+                group if group.starts_with('{') => words(group).collect(),
+                path => words(path).take(1).collect(),
+            };
+            let above = names.into_iter().filter(|name| !is_allowed(name));
             wrong.extend(
                 above.map(|name| format!("line {number}: the {module} layer names {name}")),
             );
