@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use skep_harness::builders;
 use skep_manager::plan::rebalance::{self, RebalanceScope};
-use skep_manager::plan::why::why;
 use skep_manager::plan::{SessionState, check_affinity};
+use skep_manager::testing::why;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::spec::{ServiceSpec, UpdateOrder};

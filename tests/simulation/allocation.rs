@@ -1,9 +1,9 @@
 //! Allocation of numbers, ports, subnets and addresses; the most recently allocated value is reused last.
 
 use skep_harness::builders;
-use skep_manager::plan::why::why;
 use skep_manager::plan::{Ids, NetworkError, new_network};
 use skep_manager::state::Change;
+use skep_manager::testing::why;
 use skep_proto::ids::NetworkId;
 use skep_proto::network::NetworkSpec;
 use skep_proto::service::Service;

@@ -187,12 +187,6 @@ fn what_cannot_be_given_is_refused() {
     let given = [(2, Some(6)), (3, None), (4, None), (5, None)]
         .map(|(number, fixed)| bench.attach(2, number, fixed));
     assert_eq!(given, [Ok(6), Ok(4), Ok(5), Err(AttachError::Full(name()))]);
-    bench.edit_cluster(|it| it.feature_level = 5);
-    bench.edit_node(1, |it| it.description.level = 5);
-    assert!(matches!(
-        bench.attach(2, 2, None),
-        Err(AttachError::Level(_))
-    ));
     let mut plain = two();
     plain.network();
     assert_eq!(

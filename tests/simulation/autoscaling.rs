@@ -1,8 +1,8 @@
 //! Autoscaling: decisions from samples five seconds apart.
 
-use skep_manager::plan::autoscale::{Autoscaler, Usage};
 use skep_manager::plan::{Author, rolled_back};
 use skep_manager::state::Change;
+use skep_manager::testing::{Autoscaler, Usage};
 use skep_proto::spec::Mode;
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
-use skep_manager::plan::drill::{
+use skep_manager::state::Change;
+use skep_manager::testing::drills::{
     DrillImpact, DrillOptions, Target, Voters, assess_drill, behind, cluster_ports, steps,
 };
-use skep_manager::state::Change;
 use skep_proto::drill::{Drill, DrillAck, DrillEnd, DrillKind, Fill, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId, RaftId};
 use skep_proto::node::{ManagerStatus, Node, NodeState, Role};

@@ -49,7 +49,7 @@ fn tasks_run_only_on_nodes_that_can_encrypt() {
     reasons.sort_unstable();
     let expected = [
         "no suitable node (kernel lacks WireGuard for encrypted networks on 1 node)",
-        "no suitable node (release lacks encrypted networks on 1 node)",
+        "no suitable node (upgrade to skep 0.4.0 or later needed on 1 node)",
     ];
     assert_eq!(reasons, expected);
     bench.edit_node(3, |node| node.description.network.wireguard = true);

@@ -6,7 +6,6 @@ use skep_harness::builders;
 use skep_manager::plan::MAX_ENTRY_BYTES;
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Change, Entry};
-use skep_proto::level::Feature;
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec, UpdateConfig};
 
@@ -109,8 +108,6 @@ fn large(revisions: &str, bytes: usize) -> Bench {
         ..config()
     };
     let mut bench = Bench::serving(1, 1, update);
-    // An older manager keeps the cluster from writing patches.
-    bench.edit_cluster(|cluster| cluster.feature_level = Feature::ServicePatches.level() - 1);
     for letter in revisions.chars() {
         bench.converge();
         bench.now += 10_000;

@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_harness::world::rng::Rng;
-use skep_manager::plan::{SessionState, fence, plan};
+use skep_manager::plan::{SessionState, fence};
 use skep_manager::state::Entry;
+use skep_manager::testing::plan;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::task::{LEASE, Slot, Task, TaskState};

@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use skep_harness::builders;
 use skep_harness::check::same_input_gives_the_same_plan;
-use skep_manager::plan::{Ids, Liveness, Plan, SessionState, new_network, plan};
+use skep_manager::plan::{Ids, Liveness, Plan, SessionState, new_network};
 use skep_manager::state::{Change, Entry, State};
+use skep_manager::testing::plan;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::network::NetworkSpec;

@@ -1,30 +1,27 @@
-//! Mixed-release clusters: when the feature level rises, and what is withheld from older nodes.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Clusters of several releases: when the feature level rises, and what an outdated node gets.
 
 use skep_harness::builders;
-use skep_manager::plan::drill::{DrillOptions, Target, Voters, assess_drill};
-use skep_manager::plan::level::{FeatureUnavailable, reached};
-use skep_manager::plan::why::why;
-use skep_manager::state::Change;
+use skep_manager::plan::level::{
+    UpgradePending, check, too_old_to_join, too_old_to_manage, upgrade,
+};
+use skep_manager::testing::drills::{DrillOptions, Target, Voters, assess_drill};
+use skep_manager::testing::why;
 use skep_proto::cluster::Cluster;
 use skep_proto::drill::{DrillKind, Fill};
-use skep_proto::file::{Content, File, FileRevision, FileSpec, Rotation};
-use skep_proto::ids::{NodeId, RaftId, SecretId};
-use skep_proto::level::{FIRST, Feature, KNOWN};
+use skep_proto::ids::{NodeId, RaftId};
+use skep_proto::level::{KNOWN, MINIMUM};
 use skep_proto::node::{ManagerStatus, Node, Role};
-use skep_proto::spec::{FileUse, TaskSpec};
-use skep_proto::task::TaskState;
-use skep_proto::time::{ClusterTime, WallTime};
+use skep_proto::spec::Mode;
+use skep_proto::time::ClusterTime;
 
-use crate::fixture::Bench;
+use crate::fixture::{Bench, plain, running};
 
-/// A node of a release that says no level.
-fn of_old(number: u8) -> Node {
+const OUTDATED: &str = "no suitable node (upgrade to skep 0.4.0 or later needed on 1 node)";
+
+fn node_at(number: u8, level: u32) -> Node {
     let mut node = builders::up_node(number);
-    node.description.level = 0;
-    node.description.engine = "0.0.9".into();
+    node.description.level = level;
+    node.description.engine = format!("release-{level}");
     node
 }
 
@@ -36,14 +33,9 @@ fn manager(mut node: Node) -> Node {
     node
 }
 
-/// A cluster of before, at the first level.
-fn of_before(nodes: Vec<Node>) -> Bench {
+fn cluster_at(level: u32, nodes: Vec<Node>) -> Bench {
     let mut bench = Bench::new(nodes);
-    let cluster = Cluster::clone(bench.state.cluster().unwrap());
-    bench.put(Change::PutCluster(Arc::new(Cluster {
-        feature_level: FIRST,
-        ..cluster
-    })));
+    bench.edit_cluster(|cluster| cluster.feature_level = level);
     bench
 }
 
@@ -51,190 +43,155 @@ fn level(bench: &Bench) -> u32 {
     bench.state.cluster().unwrap().feature_level
 }
 
-fn with_secret() -> TaskSpec {
-    let mut task = builders::task_spec();
-    task.container.secrets = vec![FileUse {
-        id: SecretId::new(1),
-        name: "key".into(),
-        target: "/run/secrets/key".into(),
-        uid: 0,
-        gid: 0,
-        mode: 0o444,
-        revision: Some(1),
-    }];
-    task
-}
-
-/// Makes the secret that [`with_secret`] names.
-fn put_secret(bench: &mut Bench) {
-    let first = FileRevision {
-        number: 1,
-        at: WallTime::default(),
-        by: String::new(),
-        size: 3,
-        rotation: Rotation::InPlace { signal: None },
-        keeps_previous: false,
-    };
-    bench.put(Change::PutFile {
-        file: Arc::new(File {
-            id: SecretId::new(1).into(),
-            version: 0,
-            created: WallTime::default(),
-            updated: WallTime::default(),
-            spec: FileSpec {
-                name: "key".into(),
-                labels: BTreeMap::new(),
-                template: false,
-            },
-            revisions: vec![first],
-        }),
-        content: Some(Content::new(b"key".to_vec())),
-    });
-}
-
 #[test]
 fn the_level_rises_when_all_managers_support_it_and_never_falls() {
-    let new = |number| manager(builders::up_node(number));
-    let mut bench = of_before(vec![
-        new(1),
-        manager(of_old(2)),
-        manager(of_old(3)),
-        of_old(4),
-    ]);
+    let nodes = vec![
+        manager(node_at(1, KNOWN)),
+        manager(node_at(2, MINIMUM)),
+        manager(node_at(3, MINIMUM)),
+        node_at(4, MINIMUM),
+    ];
+    let mut bench = cluster_at(MINIMUM, nodes);
     bench.settle();
-    assert_eq!(level(&bench), FIRST);
-    for feature in [Feature::Files, Feature::Tokens, Feature::Drills] {
-        let refused = reached(&bench.state, feature).unwrap_err().to_string();
-        assert!(
-            refused.contains("node-2 (0.0.9), node-3 (0.0.9)"),
-            "{refused}"
-        );
-        assert!(
-            refused.contains("level 2, and the cluster is at 1"),
-            "{refused}"
-        );
-    }
+    assert_eq!(level(&bench), MINIMUM);
+
     bench.edit_node(2, |node| node.description.level = KNOWN);
     // A manager that is to be a worker applies the log until it is out.
     bench.edit_node(3, |node| node.spec.role = Role::Worker);
     bench.settle();
-    assert_eq!(level(&bench), FIRST);
+    assert_eq!(level(&bench), MINIMUM);
+
     bench.edit_node(3, |node| node.manager = None);
-    let soon = Err(FeatureUnavailable::Soon(Feature::Files));
-    assert_eq!(reached(&bench.state, Feature::Files), soon);
     bench.settle();
     assert_eq!(level(&bench), KNOWN);
-    assert_eq!(reached(&bench.state, Feature::Files), Ok(()));
-    bench.edit_node(2, |node| node.description.level = FIRST);
+
+    bench.edit_node(2, |node| node.description.level = MINIMUM);
     bench.settle();
     assert_eq!(level(&bench), KNOWN, "it is never lowered");
 }
 
 #[test]
 fn a_level_unknown_to_this_release_is_not_activated() {
-    let mut later = manager(builders::up_node(1));
-    later.description.level = KNOWN + 1;
-    let mut bench = of_before(vec![later]);
+    let mut bench = cluster_at(MINIMUM, vec![manager(node_at(1, KNOWN + 1))]);
     bench.settle();
     assert_eq!(level(&bench), KNOWN);
 }
 
 #[test]
-fn a_task_with_a_secret_avoids_nodes_without_secret_support() {
-    let mut bench = Bench::new(vec![of_old(1)]);
-    put_secret(&mut bench);
-    bench.create(1, with_secret());
-    bench.settle();
-    let task = bench.wanted().remove(0);
-    assert_eq!(task.node, None);
-    let reason = "no suitable node (release lacks secrets and configs on 1 node)";
-    assert_eq!(task.status.error, reason);
-    let explanation = why(&bench.state, &task, ClusterTime::ZERO);
-    let by = "its release 0.0.9 does not support secrets and configs";
-    assert_eq!(explanation.nodes[0].by, [by]);
+fn an_old_state_waits_for_its_managers_and_not_for_its_workers() {
+    let nodes = vec![
+        manager(node_at(1, KNOWN)),
+        manager(node_at(2, 7)),
+        manager(node_at(3, 8)),
+        node_at(4, 7),
+    ];
+    let mut bench = cluster_at(7, nodes);
+    let old = ["node-2 (release-7)", "node-3 (release-8)"].map(str::to_owned);
     assert_eq!(
-        explanation.changes,
-        ["install this release of skep on node-1"]
+        check(&bench.state),
+        Err(UpgradePending::Managers(old.into()))
     );
-    bench.edit_node(1, |node| node.description.level = KNOWN);
-    bench.settle();
-    assert_eq!(bench.places(), [1]);
-    bench.run();
-    // Who goes back to an older release keeps what runs.
-    bench.edit_node(1, |node| node.description.level = FIRST);
-    bench.settle();
-    let kept = bench.tasks(|task| task.desired == TaskState::Running);
-    assert_eq!((kept.len(), kept[0].node), (1, Some(NodeId::new(1))));
+    assert_eq!(upgrade(&bench.state), None);
+
+    for number in [2, 3] {
+        bench.edit_node(number, |node| node.description.level = MINIMUM);
+    }
+    assert_eq!(check(&bench.state), Err(UpgradePending::Soon));
+
+    let (index, entry) = (bench.state.applied() + 1, upgrade(&bench.state).unwrap());
+    assert!(
+        bench
+            .state
+            .apply_log_entry(index, &entry)
+            .is_fully_applied()
+    );
+    assert_eq!((level(&bench), check(&bench.state)), (MINIMUM, Ok(())));
 }
 
 #[test]
-fn a_task_with_a_secret_variable_avoids_nodes_that_would_not_set_it() {
-    let mut bench = Bench::new(vec![builders::up_node(1)]);
-    bench.edit_node(1, |node| node.description.level = 6);
-    put_secret(&mut bench);
-    let mut task = with_secret();
-    task.container.secrets[0].target = "/run/skep-env/KEY".into();
-    bench.create(1, task);
-    bench.settle();
-    let reason = "no suitable node (release lacks secrets as variables on 1 node)";
-    assert_eq!(bench.wanted()[0].status.error, reason);
-    bench.edit_node(1, |node| node.description.level = KNOWN);
-    bench.settle();
-    assert_eq!(bench.places(), [1]);
-}
-
-#[test]
-fn a_log_option_in_days_avoids_nodes_that_cannot_read_it() {
-    for (wait, is_placed) in [("24h", true), ("1d", false)] {
-        let mut bench = Bench::new(vec![builders::up_node(1)]);
-        bench.edit_node(1, |node| node.description.level = 8);
-        let mut task = builders::task_spec();
-        task.log = Some(skep_proto::spec::LogDriver {
-            name: "fluentd".into(),
-            options: [("fluentd-retry-wait".into(), wait.into())].into(),
-        });
-
-        bench.create(1, task);
-        bench.settle();
-        assert_eq!(bench.wanted()[0].node.is_some(), is_placed, "{wait}");
+fn a_worker_needs_the_minimum_level_and_a_manager_that_of_the_cluster() {
+    let cluster = Cluster {
+        feature_level: KNOWN,
+        ..builders::cluster()
+    };
+    let upgrade = Some("upgrade it to skep 0.4.0 or later");
+    for (level, as_worker, as_manager) in [
+        (0, upgrade, upgrade),
+        (MINIMUM - 1, upgrade, upgrade),
+        (MINIMUM, None, Some("it can be a worker")),
+        (KNOWN, None, None),
+        (KNOWN + 1, None, None),
+    ] {
+        for (refusal, expected) in [
+            (too_old_to_join(level), as_worker),
+            (too_old_to_manage(&cluster, level), as_manager),
+        ] {
+            assert_eq!(refusal.is_some(), expected.is_some(), "{level}");
+            if let Some((refusal, expected)) = refusal.zip(expected) {
+                assert!(refusal.contains(expected), "{refusal}");
+            }
+        }
     }
 }
 
 #[test]
-fn a_task_with_a_newer_option_avoids_nodes_that_would_ignore_it() {
-    let [mut templated, mut weighted] = [(); 2].map(|()| builders::task_spec());
-    templated.container.env = vec!["SLOT={{.Task.Slot}}".into()];
-    weighted.container.cgroup.cpu_shares = 512;
-    for (feature, task) in [
-        (Feature::Templates, templated),
-        (Feature::Isolation, weighted),
+fn an_outdated_worker_gets_no_task_until_it_is_upgraded() {
+    for (level, mode) in [
+        (0, Mode::Replicated { replicas: 1 }),
+        (MINIMUM - 1, Mode::Replicated { replicas: 1 }),
+        (MINIMUM - 1, Mode::Global),
     ] {
-        let mut before = builders::up_node(1);
-        before.description.level = feature.level() - 1;
-        let mut bench = Bench::new(vec![before]);
-        bench.create(1, task);
+        let mut bench = Bench::new(vec![node_at(1, level)]);
+        bench.create_as(mode, builders::task_spec());
         bench.settle();
-        let waits = bench.wanted().remove(0);
-        assert_eq!(waits.node, None);
-        let reason = format!("no suitable node (release lacks {feature} on 1 node)");
-        assert_eq!(waits.status.error, reason);
-        bench.edit_node(1, |node| node.description.level = KNOWN);
+        let task = bench.only();
+        assert_eq!((task.node, task.status.error.as_str()), (None, OUTDATED));
+        let explanation = why(&bench.state, &task, ClusterTime::ZERO);
+        assert_eq!(
+            explanation.nodes[0].by,
+            [format!("its release release-{level} is older than 0.4.0")]
+        );
+        assert_eq!(
+            explanation.changes,
+            ["upgrade node-1 to skep 0.4.0 or later"]
+        );
+
+        bench.edit_node(1, |node| node.description.level = MINIMUM);
         bench.settle();
         assert_eq!(bench.places(), [1]);
     }
 }
 
 #[test]
-fn a_task_without_secrets_goes_to_any_release() {
-    let mut bench = Bench::new(vec![of_old(1), builders::up_node(2)]);
-    bench.create(2, builders::task_spec());
-    bench.settle();
-    assert_eq!(bench.places(), [1, 2]);
+fn an_outdated_worker_keeps_its_tasks() {
+    for is_global in [false, true] {
+        let mut bench = running(2, 2, |spec| {
+            if is_global {
+                spec.mode = Mode::Global;
+            }
+        });
+        let before = bench.wanted();
+        bench.edit_node(1, |node| node.description.level = MINIMUM - 1);
+        bench.at(3_600_000);
+        assert_eq!(bench.wanted(), before);
+    }
 }
 
 #[test]
-fn a_drill_is_refused_on_a_release_that_does_not_support_it() {
-    let bench = Bench::new(vec![manager(builders::up_node(1)), of_old(2)]);
+fn a_node_that_has_not_reported_its_level_is_not_outdated() {
+    let mut bench = running(1, 0, plain);
+    bench.edit_node(1, |node| {
+        node.description.level = 0;
+        node.description.engine.clear();
+    });
+    bench.scale(1);
+    bench.settle();
+    assert_eq!(bench.places(), [1]);
+}
+
+#[test]
+fn a_drill_is_refused_on_an_outdated_worker() {
+    let bench = Bench::new(vec![manager(builders::up_node(1)), node_at(2, MINIMUM - 1)]);
     let options = DrillOptions {
         kind: DrillKind::Node,
         target: Some(Target::Node(NodeId::new(2))),
@@ -250,22 +207,7 @@ fn a_drill_is_refused_on_a_release_that_does_not_support_it() {
     let found = assess_drill(&bench.state, &bench.seen, ClusterTime::ZERO, &options).unwrap();
     let refusals = found.refusals.join("; ");
     assert!(
-        refusals.contains("node-2 runs release 0.0.9, which does not support drills"),
+        refusals.contains("node-2 runs a release older than 0.4.0"),
         "{refusals}"
     );
-}
-
-#[test]
-fn a_node_that_would_ignore_a_profile_gets_no_task_with_one() {
-    let mut bench = Bench::new(vec![builders::up_node(1)]);
-    bench.edit_node(1, |node| node.description.level = 6);
-    let mut task = builders::task_spec();
-    task.container.labels = [("skep.apparmor".into(), "own".into())].into();
-    bench.create(1, task);
-    bench.converge();
-    let reason = "no suitable node (release lacks AppArmor and seccomp profiles on 1 node)";
-    assert_eq!(bench.tasks(|task| task.status.error == reason).len(), 1);
-    bench.edit_node(1, |node| node.description.level = 7);
-    bench.converge();
-    assert_eq!(bench.tasks(|task| task.node.is_some()).len(), 1);
 }

@@ -5,7 +5,6 @@ use skep_manager::plan::{Author, earlier, revised};
 use skep_manager::record::{change_size, decode_entry, encode_entry};
 use skep_manager::state::{Change, Entry};
 use skep_proto::event::Action;
-use skep_proto::level::Feature;
 use skep_proto::limits::{HISTORY, SPEC, TASK_HISTORY, spec_size, task_size};
 use skep_proto::spec::{PortSpec, Protocol, PublishMode, ServiceSpec};
 use skep_proto::task::TaskState;
@@ -24,10 +23,8 @@ fn dynamic_ports(count: u16) -> Vec<PortSpec> {
 }
 
 #[test]
-fn a_service_that_cannot_be_saved_waits_alone_until_all_managers_write_patches() {
+fn a_service_that_cannot_be_saved_waits_alone() {
     let mut bench = two();
-    let level = Feature::ServicePatches.level();
-    bench.edit_cluster(|cluster| cluster.feature_level = level - 1);
     let mut spec = builders::service_spec("web", 1, builders::task_spec());
     spec.task.container.env = vec!["x".repeat(530_000)];
     spec.ports = dynamic_ports(1);
@@ -44,10 +41,6 @@ fn a_service_that_cannot_be_saved_waits_alone_until_all_managers_write_patches()
     let events = bench.state.events_after((0, 0));
     let reported = events.filter(|it| it.attributes.get("reason") == Some(&status.error));
     assert!(reported.map(|it| it.action).eq([Action::Update]));
-
-    bench.edit_cluster(|cluster| cluster.feature_level = level);
-    bench.settle();
-    assert!(bench.only().node.is_some());
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn check_worlds_with_volumes(seeds: &Seeds) {
         .extended_to(ALL_SEEDS_WITH_VOLUMES)
         .skip(seeds.iter().count());
     for seed in seeds.iter().chain([LIKELY_TO_SET_ASIDE]).chain(more) {
-        match simulate_with_volumes(seed, true) {
+        match simulate_with_volumes(seed) {
             Ok(counts) => {
                 kept += counts.kept;
                 emptied += counts.emptied;
@@ -191,15 +191,6 @@ fn check_worlds_with_volumes(seeds: &Seeds) {
         "{count} worlds with volumes: {kept} starts on their data, {emptied} without, {set_aside} copies set aside"
     );
     assert!(is_covered, "hardly anything happens to volumes");
-}
-
-#[test]
-fn without_records_of_volumes_writes_are_lost() {
-    let loses = |seed| {
-        simulate_with_volumes(seed, false)
-            .is_err_and(|it| it.iter().any(|it| it.invariant == Invariant(20)))
-    };
-    assert!((1..=CAUGHT_WITHIN).any(loses));
 }
 
 #[test]

@@ -12,12 +12,12 @@ use std::time::Duration;
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::assign;
-use skep_manager::plan::volumes::{self, Choice};
-use skep_manager::plan::why::why;
 use skep_manager::plan::{Author, SessionState, job_before, revised, waits_for};
 use skep_manager::raft::Replicated;
 use skep_manager::record::{decode_entry, decode_log_entry, encode_log_entry};
 use skep_manager::state::{Change, CopyReport, Entry, LogEntry, State, VolumeOperation};
+use skep_manager::testing::why;
+use skep_manager::testing::{Choice, choose, volume_requests};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::option::{ON_VOLUME_LOSS, VolumeLoss};
@@ -85,7 +85,7 @@ impl Bench {
             empty,
             ..Default::default()
         };
-        self.operate(volumes::choose(&self.state, &choice)?);
+        self.operate(choose(&self.state, &choice)?);
         self.converge();
         Ok(())
     }
@@ -372,7 +372,7 @@ fn of_several_unknown_copies_the_user_chooses_unless_only_one_has_content() {
         bench.scale(1);
         bench.settle();
         bench.waits_with("volume rows exists on node-2, node-3");
-        assert_eq!(volumes::requests(&bench.state).len(), 2);
+        assert_eq!(volume_requests(&bench.state).len(), 2);
         bench.inspects(2, |it| it.empty = is_empty);
         bench.inspects(3, |_| {});
         bench.settle();
@@ -380,11 +380,11 @@ fn of_several_unknown_copies_the_user_chooses_unless_only_one_has_content() {
             bench.waits_with("skep volume use rows --node");
             bench.choose(Some(3), "", false).unwrap();
             // The other node is told that its copy is outdated.
-            assert!(volumes::requests(&bench.state).contains_key(&NodeId::new(2)));
+            assert!(volume_requests(&bench.state).contains_key(&NodeId::new(2)));
             bench.inspects(2, |_| {});
         }
         assert_eq!(bench.places(), [3]);
-        assert!(volumes::requests(&bench.state).is_empty());
+        assert!(volume_requests(&bench.state).is_empty());
     }
 }
 

@@ -1,9 +1,9 @@
 //! A single planner pass: what it examines, which changes it proposes, and where it is truncated.
 
 use skep_harness::builders;
-use skep_manager::plan::level::too_old_to_manage;
-use skep_manager::plan::{MAX_PASS_OBJECTS, Scope, plan_within};
+use skep_manager::plan::{MAX_PASS_OBJECTS, Scope};
 use skep_manager::state::Change;
+use skep_manager::testing::plan_within;
 use skep_proto::cluster::Cluster;
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
@@ -136,16 +136,4 @@ fn unreferenced_specs_are_removed_with_their_addresses() {
     bench.change(|it| it.task.networks.clear());
     assert!(bench.service().templates.keys().eq([&2]) && bench.service().vips.is_empty());
     assert_eq!(bench.update().state, UpdateState::Completed);
-}
-
-#[test]
-fn a_release_manages_only_clusters_at_a_supported_level() {
-    let cluster = Cluster {
-        feature_level: 3,
-        ..builders::cluster()
-    };
-    assert_eq!(
-        [2, 3, 4].map(|it| too_old_to_manage(&cluster, it).is_some()),
-        [true, false, false]
-    );
 }

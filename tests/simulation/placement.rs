@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use skep_harness::builders::{self, MIB};
-use skep_manager::plan::why::why;
+use skep_manager::testing::why;
 use skep_proto::constraint::Key;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::{Availability, Node};

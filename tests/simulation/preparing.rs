@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::builders;
-use skep_manager::plan::{
-    PullProgress, Pulls, Scope, SessionState, outcome, plan_as_leader, resumed,
-};
+use skep_manager::plan::{PullProgress, Pulls, Scope, SessionState, outcome, resumed};
 use skep_manager::state::Change;
+use skep_manager::testing::plan_as_leader;
 use skep_proto::image::Digest;
-use skep_proto::level::KNOWN;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec, UpdateOrder};
@@ -177,7 +175,6 @@ fn tasks_that_end_while_the_new_version_cannot_start_get_the_old_version_again()
     for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
         for case @ (version, fault) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let mut bench = running(2, 2, |it| it.update.order = order);
-            (1..=2).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
             bench.now = 60_000;
             bench.revise(versions[version]);
             run_without_registry(&mut bench);

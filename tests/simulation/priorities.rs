@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use skep_harness::builders::MIB;
 use skep_manager::plan::drain::unschedulable_after_drain;
-use skep_manager::plan::why::why;
 use skep_manager::plan::{SessionState, predict_loss};
+use skep_manager::testing::why;
 use skep_proto::drill::MINIMUM;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;

@@ -1,9 +1,10 @@
 //! `task why`: each filter with its numbers and suggested fix, and every other reason why a task is not running.
 
 use skep_harness::builders;
-use skep_manager::plan::why::{Explanation, why};
+use skep_manager::plan::why::Explanation;
 use skep_manager::plan::{SessionState, no_suitable_node};
 use skep_manager::state::Change;
+use skep_manager::testing::why;
 use skep_proto::node::Availability;
 use skep_proto::spec::{Mode, Mount, MountSource, PublishMode, RestartCondition, VolumeUse};
 use skep_proto::task::{Task, TaskState};

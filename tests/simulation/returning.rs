@@ -15,7 +15,7 @@ use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_proto::view::EndpointState;
 
-use crate::fixture::{Bench, NET, attached, plain, running, without_returning_tasks};
+use crate::fixture::{Bench, NET, attached, plain, running};
 
 fn pinned(spec: &mut ServiceSpec) {
     spec.task.constraints = vec!["node.hostname==node-1".parse().unwrap()];
@@ -82,7 +82,7 @@ fn a_task_keeps_its_slot_after_its_replacement_was_rejected() {
 
 #[test]
 fn a_task_is_not_taken_back_once_it_is_replaced_or_unwanted() {
-    let changes: [fn(&mut Bench); 6] = [
+    let changes: [fn(&mut Bench); 5] = [
         Bench::run,
         |bench| bench.new_version(),
         |bench| bench.scale(0),
@@ -94,7 +94,6 @@ fn a_task_is_not_taken_back_once_it_is_replaced_or_unwanted() {
                 .unwrap();
             bench.see(&old, TaskState::Failed);
         },
-        without_returning_tasks,
     ];
     for (number, change) in changes.into_iter().enumerate() {
         let (mut bench, old) = lost(plain);

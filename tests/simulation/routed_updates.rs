@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_harness::world::routes::enable_acme;
-use skep_manager::plan::{Author, Scope, paused, plan_with_proxies, rolled_back};
+use skep_manager::plan::{Author, Scope, paused, rolled_back};
 use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
 use skep_manager::state::{Entry, LogEntry};
+use skep_manager::testing::plan_with_proxies;
 use skep_manager::testing::{Ports, listening, report_starvation, report_task, resumed_in};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Availability;

@@ -3,11 +3,12 @@
 use skep_harness::builders;
 use skep_harness::check::Invariant;
 use skep_harness::world::scheduling::{SchedulingBug, simulate_with_scheduling};
-use skep_manager::plan::{SessionState, outcome, runs};
+use skep_manager::plan::{SessionState, outcome};
 use skep_manager::state::RunStatus::{
     self, Failed, Replaced, Running, Skipped, Succeeded, TimedOut,
 };
 use skep_manager::state::{Entry, LogEntry, Operation};
+use skep_manager::testing::cron;
 use skep_proto::ids::RequestId;
 use skep_proto::node::Availability;
 use skep_proto::rollout::{OutcomeState, Request};
@@ -58,7 +59,7 @@ impl Bench {
     fn clock(&mut self, minute: u64) {
         for _ in 0..3 {
             self.now += 10_000;
-            assert!(self.commit(runs::advance(&self.state, self.times(minute))));
+            assert!(self.commit(cron::advance(&self.state, self.times(minute))));
             self.converge();
         }
         assert_eq!(self.state, self.state.reloaded());
@@ -149,7 +150,7 @@ fn a_time_runs_once_whatever_the_clock_does() {
         Vec::from_iter(started.map(|it| it.0)),
         [10, 20, 30, 9000, 40, 9010]
     );
-    let operations = runs::advance(&bench.state, bench.times(9020));
+    let operations = cron::advance(&bench.state, bench.times(9020));
     assert!(bench.commit(operations.clone()) && !bench.commit(operations));
 }
 
@@ -219,14 +220,14 @@ fn a_suspended_job_runs_only_by_hand_and_makes_nothing_up() {
     let mut bench = job(plain);
     let service = bench.service();
     let start =
-        |bench: &Bench| runs::start(&bench.state, &service, RequestId::new(1), bench.times(15));
-    bench.commit(runs::suspend(&bench.state, &service, true, bench.times(1)).unwrap());
+        |bench: &Bench| cron::start(&bench.state, &service, RequestId::new(1), bench.times(15));
+    bench.commit(cron::suspend(&bench.state, &service, true, bench.times(1)).unwrap());
     bench.clock(15);
     bench.commit(start(&bench).unwrap());
     bench.clock(15);
     assert!(start(&bench).unwrap_err().contains("run 1 is still active"));
     bench.exit_all(0);
-    bench.commit(runs::suspend(&bench.state, &service, false, bench.times(25)).unwrap());
+    bench.commit(cron::suspend(&bench.state, &service, false, bench.times(25)).unwrap());
     [29, 30].into_iter().for_each(|minute| bench.clock(minute));
     assert_eq!(bench.history(), [(0, Succeeded), (30, Running)]);
 }
@@ -295,7 +296,7 @@ fn an_update_repairs_a_pending_run_and_scaling_to_zero_stops_it() {
 #[test]
 fn an_update_replaces_a_run_that_cannot_get_its_image() {
     let mut bench = job(plain);
-    assert!(bench.commit(runs::advance(&bench.state, bench.times(10))));
+    assert!(bench.commit(cron::advance(&bench.state, bench.times(10))));
     bench.settle();
     bench.complains(&bench.only(), TaskState::Preparing, "no such image", None);
     bench.new_version();

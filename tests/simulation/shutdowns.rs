@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use skep_manager::plan::{Scope, SessionState, plan_as_leader};
+use skep_manager::plan::{Scope, SessionState};
+use skep_manager::testing::plan_as_leader;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;

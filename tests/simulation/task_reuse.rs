@@ -6,7 +6,6 @@ use std::time::Duration;
 use skep_harness::builders;
 use skep_manager::plan::{SessionState, outcome};
 use skep_proto::ids::TaskId;
-use skep_proto::level::Feature;
 use skep_proto::node::Availability;
 use skep_proto::rollout::{OutcomeState, Request};
 use skep_proto::service::UpdateState;
@@ -59,20 +58,9 @@ fn a_constraint_replaces_only_the_tasks_whose_node_does_not_meet_it() {
 }
 
 #[test]
-fn a_task_is_replaced_when_more_than_a_constraint_changes_or_managers_are_older() {
-    let older = |bench: &mut Bench| {
-        let level = Feature::KeptTasks.level() - 1;
-        bench.edit_cluster(|it| it.feature_level = level);
-    };
-    for (port, env, old) in [
-        (true, false, false),
-        (false, true, false),
-        (false, false, true),
-    ] {
+fn a_task_is_replaced_when_more_than_a_constraint_changes() {
+    for (port, env) in [(true, false), (false, true)] {
         let mut bench = running(1, 1, plain);
-        if old {
-            older(&mut bench);
-        }
         let before = ids(&bench);
         bench.change(|spec| {
             only_on("node.hostname==node-1")(spec);
@@ -83,7 +71,7 @@ fn a_task_is_replaced_when_more_than_a_constraint_changes_or_managers_are_older(
                 .env
                 .extend(env.then(|| "A=1".to_owned()));
         });
-        assert_ne!(ids(&bench), before, "{port} {env} {old}");
+        assert_ne!(ids(&bench), before, "{port} {env}");
     }
 }
 

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 
 use skep_harness::world::rng::Rng;
 use skep_manager::plan::SessionState;
-use skep_manager::plan::volume_move::{self, MoveRequest, Step};
-use skep_manager::plan::why::why;
+use skep_manager::testing::volume_move::{self, MoveRequest, Step};
+use skep_manager::testing::why;
 use skep_proto::ids::NodeId;
-use skep_proto::level::KNOWN;
 use skep_proto::node::Availability;
 use skep_proto::spec::{MountSource, RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
@@ -31,7 +30,6 @@ fn database(how: impl FnOnce(&mut ServiceSpec)) -> Bench {
         with_volume(spec, "rows");
         how(spec);
     });
-    (1..=3).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
     lists(&mut bench, 1, &["rows"]);
     bench
 }

@@ -9,8 +9,6 @@ mod plans;
 mod states;
 mod updates;
 
-#[doc(hidden)]
-pub use crate::compat::in_check::*;
 pub use ends::{
     a_settled_plan_is_empty, acknowledged_is_kept, every_service_reaches_its_replicas,
     every_update_comes_to_an_end, only_what_is_wanted_runs, removed_services_are_gone,

@@ -2,9 +2,10 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope, plan_within};
+use skep_manager::plan::{Ids, Liveness, MAX_ENTRY_BYTES, Plan, Scope};
 use skep_manager::record::encode_entry;
 use skep_manager::state::{Entry, Outcome, State};
+use skep_manager::testing::plan_within;
 use skep_manager::testing::{Observations, plan_observed};
 use skep_proto::time::{ClusterTime, WallTime};
 

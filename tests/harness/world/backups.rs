@@ -229,7 +229,7 @@ fn captures_current_copies(state: &State, capture: &Capture, disks: &Disks) -> C
 
 impl World {
     pub(super) fn with_backups(seed: u64, bug: Option<BackupBug>) -> Self {
-        let mut world = Self::with_volumes(seed, true);
+        let mut world = Self::with_volumes(seed);
         world.user.backups = true;
         world.backups = Some(Oracle {
             bug,

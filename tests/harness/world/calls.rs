@@ -62,10 +62,6 @@ impl World {
     pub(super) fn commit_proposal(&mut self, number: u64, leader: &mut Leader, proposal: Proposal) {
         let (time, wall) = self.time(number);
         for mut entry in proposal.entries {
-            // A world that starts without records of volumes stands for a cluster below feature level 7.
-            if let [Operation::Volume(VolumeOperation::Enable(_))] = entry.operations[..] {
-                return;
-            }
             (entry.entry.time, entry.entry.wall) = (time, wall);
             self.plant_scheduling_bug(&mut entry);
             self.plant_routing_bug(&mut entry);

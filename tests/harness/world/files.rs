@@ -12,8 +12,6 @@ use skep_proto::time::WallTime;
 
 use super::bug::Bug;
 use super::rng::Rng;
-#[doc(hidden)]
-pub use crate::compat::in_world_files::*;
 
 /// A content, by file and revision.
 pub type FileVersion = (FileId, u64);

@@ -131,7 +131,7 @@ fn database(name: &str) -> ServiceSpec {
 
 /// A service with the volume `rows` and the default policy, created with one replica and scaled to two.
 fn scaled_up(first_runs_alone: bool) -> World {
-    let mut world = World::with_volumes(1, true);
+    let mut world = World::with_volumes(1);
     world.faults = false;
     let mut spec = builders::service_spec("s0", 1, builders::task_spec());
     spec.task.container.mounts = vec![mount("source=rows,target=/data").unwrap()];

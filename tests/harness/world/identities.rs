@@ -151,7 +151,7 @@ impl Disks {
 
 impl World {
     pub(super) fn with_identities(seed: u64, bug: Option<Bug>) -> Self {
-        let mut world = Self::with_volumes(seed, true);
+        let mut world = Self::with_volumes(seed);
         world.identities = Some(Identities {
             last_node: MACHINES,
             ..Identities::default()

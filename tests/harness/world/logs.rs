@@ -28,11 +28,8 @@ pub fn committed(seed: u64) -> Vec<(&'static str, Log)> {
     let mut stops = World::with_stops(seed, false);
     stops.run_with_stops().expect("the invariants hold");
 
-    let with_volumes = run(World::with_volumes(seed, true));
+    let with_volumes = run(World::with_volumes(seed));
     let with_schedules = run(World::with_scheduling(seed, None));
-    // Without records of volumes, tasks may lose their data. The log up to that point serves as well.
-    let mut below_level_7 = World::with_volumes(seed, false);
-    drop(below_level_7.simulate());
     let mut with_pauses = World::new(seed, None);
     pauses::run(&mut with_pauses).expect("the invariants hold");
     let with_backups = run(World::with_backups(seed, None));
@@ -54,7 +51,6 @@ pub fn committed(seed: u64) -> Vec<(&'static str, Log)> {
         ("disturbed-stops", disturb(stops.entries(), seed)),
         ("disturbed-volumes", disturb(with_volumes.clone(), seed)),
         ("disturbed-schedules", disturb(with_schedules.clone(), seed)),
-        ("upgrade", disturb(below_level_7.entries(), seed)),
         ("stops", stops.entries()),
         ("volumes", with_volumes),
         ("schedules", with_schedules),
@@ -67,7 +63,7 @@ pub fn committed(seed: u64) -> Vec<(&'static str, Log)> {
 /// If a world breaks an invariant.
 pub fn with_busy_volumes() -> Vec<(String, Log)> {
     let mut logs: Vec<(u64, Log)> = (100..160)
-        .map(|seed| (seed, run(World::with_volumes(seed, true))))
+        .map(|seed| (seed, run(World::with_volumes(seed))))
         .collect();
     logs.sort_by_key(|(_, log)| {
         Reverse(

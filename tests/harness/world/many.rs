@@ -5,8 +5,6 @@ use std::thread;
 
 use super::Summary;
 use crate::check::{Invariant, InvariantViolation};
-#[doc(hidden)]
-pub use crate::compat::in_world_many::*;
 
 /// A way to simulate the world of a seed.
 pub type RunWorld = fn(u64) -> Result<Summary, Vec<InvariantViolation>>;

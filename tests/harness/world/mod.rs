@@ -46,6 +46,7 @@ use std::sync::Arc;
 use skep_manager::state::{Change, Entry, LogEntry, Outcome, State, VolumeOperation};
 use skep_proto::assignment::Assignment;
 use skep_proto::ids::NodeId;
+use skep_proto::level::{KNOWN, MINIMUM};
 use skep_proto::service::UpdateState;
 
 use crate::builders;
@@ -206,16 +207,12 @@ pub fn simulate_with_files(
     World::with_files(seed, bug).simulate()
 }
 
-/// Simulates one world in which most services have a local volume. Without `records`, managers infer where the data is, as
-/// below feature level 7.
+/// Simulates one world in which most services have a local volume.
 ///
 /// # Errors
 /// As [`simulate`].
-pub fn simulate_with_volumes(
-    seed: u64,
-    records: bool,
-) -> Result<VolumeSummary, Vec<InvariantViolation>> {
-    let mut world = World::with_volumes(seed, records);
+pub fn simulate_with_volumes(seed: u64) -> Result<VolumeSummary, Vec<InvariantViolation>> {
+    let mut world = World::with_volumes(seed);
     world.simulate()?;
     Ok(world.disks.map(|it| it.summary).unwrap_or_default())
 }
@@ -228,11 +225,11 @@ impl World {
         world
     }
 
-    fn with_volumes(seed: u64, records: bool) -> Self {
+    fn with_volumes(seed: u64) -> Self {
         let mut world = Self::new(seed, None);
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-        let enable = records.then_some(VolumeOperation::Enable(None).into());
-        world.begin_with_entry(LogEntry::new(Entry::default(), Vec::from_iter(enable)));
+        let enable = VolumeOperation::Enable(None).into();
+        world.begin_with_entry(LogEntry::new(Entry::default(), vec![enable]));
         world
     }
 
@@ -275,11 +272,19 @@ impl World {
     }
 
     fn new(seed: u64, bug: Option<Bug>) -> Self {
-        Self::at_level(seed, bug, skep_proto::level::KNOWN)
-    }
-
-    fn at_level(seed: u64, bug: Option<Bug>, feature_level: u32) -> Self {
-        let nodes = (1..=MACHINES).map(builders::node);
+        // The nodes are in a rolling upgrade, and with every other seed the cluster's level has not risen yet.
+        let level_for = |number: u64| {
+            if number.is_multiple_of(2) {
+                KNOWN
+            } else {
+                MINIMUM
+            }
+        };
+        let nodes = (1..=MACHINES).map(|number| {
+            let mut node = builders::node(number);
+            node.description.level = level_for(number.into());
+            node
+        });
         let machine = |number| {
             let mut machine = Machine::new(NodeId::new(u128::from(number)));
             machine.bug = bug;
@@ -290,7 +295,7 @@ impl World {
             learners: BTreeSet::new(),
         };
         let mut cluster = builders::cluster();
-        cluster.feature_level = feature_level;
+        cluster.feature_level = level_for(seed);
         let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
         changes.extend(nodes.map(|node| Change::PutNode(Arc::new(node))));
         let mut world = Self {

@@ -238,11 +238,7 @@ impl World {
         if leader.hand_over.observe((silent, voters), now, DOWN_AFTER) {
             leader.live.postpone(now, now + DOWN_AFTER / 2);
         }
-        if leader.hand_over.is_check_due(now)
-            && leader
-                .hand_over
-                .checked((&results, voters), now, DOWN_AFTER)
-        {
+        if leader.hand_over.is_check_due(now) && leader.hand_over.checked((&results, voters), now) {
             self.hand_over(number);
         }
     }

@@ -60,15 +60,12 @@ struct Lost {
     is_replaced: bool,
 }
 
-/// Simulates one such world at a feature level. Level 7 has the rules of release 0.2.0.
+/// Simulates one such world .
 ///
 /// # Errors
 /// The invariants that broke first.
-pub fn simulate_with_pauses(
-    seed: u64,
-    level: u32,
-) -> Result<PauseSummary, Vec<InvariantViolation>> {
-    run(&mut World::at_level(seed, None, level))
+pub fn simulate_with_pauses(seed: u64) -> Result<PauseSummary, Vec<InvariantViolation>> {
+    run(&mut World::new(seed, None))
 }
 
 pub(super) fn run(world: &mut World) -> Result<PauseSummary, Vec<InvariantViolation>> {

@@ -7,8 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::plan::{Plan, check_affinity, runs};
+use skep_manager::plan::{Plan, check_affinity};
 use skep_manager::state::{Change, Entry, LogEntry, Operation, RunStatus, State};
+use skep_manager::testing::cron;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Node;
 use skep_proto::option::{AffinityRule, PlacementOptions};
@@ -145,7 +146,7 @@ fn displaces(task: &Task) -> bool {
 
 impl World {
     pub(super) fn with_scheduling(seed: u64, bug: Option<SchedulingBug>) -> Self {
-        let mut world = Self::with_volumes(seed, true);
+        let mut world = Self::with_volumes(seed);
         (world.user.scheduling, world.scheduling.bug) = (true, bug);
         world
     }
@@ -158,7 +159,7 @@ impl World {
         let (state, now @ (time, wall)) = (self.state(number), self.time(number));
         let active = state.jobs().filter(|(_, job)| !job.suspended);
         let operations =
-            active.filter_map(|(service, _)| runs::suspend(&state, service, true, now).unwrap());
+            active.filter_map(|(service, _)| cron::suspend(&state, service, true, now).unwrap());
         let operations = Vec::from_iter(operations);
         if !operations.is_empty() {
             let entry = Entry {

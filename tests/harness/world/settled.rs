@@ -1,6 +1,7 @@
 //! The conditions that must hold once the faults have stopped and a world has had time to converge.
 
-use skep_manager::plan::{Scope, plan_within};
+use skep_manager::plan::Scope;
+use skep_manager::testing::plan_within;
 
 use super::machine::Machine;
 use super::manager::Manager;

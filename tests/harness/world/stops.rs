@@ -7,8 +7,9 @@ mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_manager::plan::{Plan, Pull, volume_move};
+use skep_manager::plan::{Plan, Pull};
 use skep_manager::state::{Change, State};
+use skep_manager::testing::volume_move;
 use skep_manager::testing::{ErrorKind, Output};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::node::Availability;

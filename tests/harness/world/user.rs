@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::plan::volumes::{Choice, choose};
 use skep_manager::plan::{
     Author, aborted, new_network, paused, promoted, resumed, revised, rolled_back, with_canary,
 };
 use skep_manager::state::{Answer, ApplyError, Change, Entry, LogEntry, State};
 use skep_manager::testing::maintenance::pursue;
+use skep_manager::testing::{Choice, choose};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::file::{FileId, Rotation};
 use skep_proto::ids::{NetworkId, NodeId, RequestId};

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::plan::volumes::Choice;
 use skep_manager::state::{
     Change, CopyReport, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser,
 };
+use skep_manager::testing::Choice;
 use skep_manager::testing::{CopyReports, ErrorKind, Output, VolumeRequest, inspect_request};
 use skep_proto::assignment::AssignedTask;
 use skep_proto::event::EventKind;

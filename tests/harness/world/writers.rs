@@ -116,8 +116,7 @@ impl Oracle {
 
 impl World {
     pub(super) fn check_writers(&mut self) {
-        // Without records of volumes, a cluster is below the feature level of these rules.
-        if self.disks.is_none() || !self.newest.records_volumes() {
+        if self.disks.is_none() {
             return;
         }
         let (oracle, mut result) = (&mut self.writers, Ok(()));

@@ -1,6 +1,6 @@
 //! Guards that look at containers in every state, the second check before the fault, and kills that do not count.
 
-use skep_manager::plan::drill::recheck;
+use skep_manager::testing::drills::recheck;
 use skep_proto::task::Task;
 
 use super::*;

@@ -1,8 +1,8 @@
 //! Copies that are lost, removed or outdated, and the user's decisions about them.
 
 use skep_manager::plan::SessionState;
-use skep_manager::plan::volumes::{self, Request};
 use skep_manager::state::VolumeOperation;
+use skep_manager::testing::{VolumeRequest, volume_requests};
 use skep_proto::ids::NodeId;
 use skep_proto::task::TaskState;
 
@@ -27,11 +27,11 @@ fn an_outdated_copy_is_set_aside_before_a_task_starts_and_used_only_on_request()
     bench.at(bench.now + 100_000);
     assert!(bench.places() == [1] && !bench.may_start());
     let node = NodeId::new(1);
-    let Some(Request::SetAside {
+    let Some(VolumeRequest::SetAside {
         name,
         number,
         new_name,
-    }) = volumes::requests(&bench.state).remove(&node)
+    }) = volume_requests(&bench.state).remove(&node)
     else {
         panic!("node 1 is not asked to rename its copy");
     };

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use skep_harness::builders;
-use skep_manager::plan::volume_move::{self, MoveRequest, Step};
-use skep_manager::plan::volumes::{self, Request};
 use skep_manager::state::{Change, CopyReport, Entry, VolumeOperation, VolumeUser};
+use skep_manager::testing::volume_move::{self, MoveRequest, Step};
+use skep_manager::testing::{VolumeRequest, volume_requests};
 use skep_manager::testing::{inspect_request, own_copies};
 use skep_proto::ids::NodeId;
 use skep_proto::level::KNOWN;
@@ -23,8 +23,8 @@ const LOST_INDEX: u64 = 5000;
 fn restore(bench: &mut Bench) {
     bench.state.apply(2 * LOST_INDEX, &Entry::default());
     bench.edit_cluster(|it| it.incarnation += 1);
-    let requests = volumes::requests(&bench.state);
-    assert!(requests.len() == 3 && requests.values().all(|it| *it == Request::InspectAll));
+    let requests = volume_requests(&bench.state);
+    assert!(requests.len() == 3 && requests.values().all(|it| *it == VolumeRequest::InspectAll));
     assert!(!bench.may_start());
 }
 
@@ -113,8 +113,8 @@ fn a_restore_does_not_wait_for_the_former_id_of_a_machine_that_has_reported() {
     reports(&mut bench, 2, missing);
     assert!(!bench.may_start());
     assert_eq!(
-        volumes::requests(&bench.state).get(&NodeId::new(4)),
-        Some(&Request::InspectAll)
+        volume_requests(&bench.state).get(&NodeId::new(4)),
+        Some(&VolumeRequest::InspectAll)
     );
     reports(&mut bench, 4, missing);
     assert!(bench.may_start());
@@ -131,8 +131,8 @@ fn a_node_is_told_that_its_copy_was_chosen_for_a_slot_without_a_task() {
 
     let (node, names) = (NodeId::new(2), vec!["rows".to_owned()]);
     assert_eq!(
-        volumes::requests(&bench.state).get(&node),
-        Some(&Request::Inspect(names.clone()))
+        volume_requests(&bench.state).get(&node),
+        Some(&VolumeRequest::Inspect(names.clone()))
     );
     let [current] = inspect_request(&bench.state, node, names)
         .current
@@ -222,17 +222,9 @@ fn finish_move(bench: &mut Bench, id: u64, to: u128) {
 #[test]
 fn a_move_back_stops_no_task_until_the_old_copy_is_gone() {
     let mut bench = database(3, 1, plain);
-    (1..=3).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
     start_move(&mut bench, 1, 1, 2).unwrap();
     finish_move(&mut bench, 1, 2);
 
-    let mut older = bench.clone();
-    older.edit_node(1, |it| it.description.level = 6);
-    assert!(
-        start_move(&mut older, 2, 2, 1)
-            .unwrap_err()
-            .contains("old copy")
-    );
     let mut onward = bench.clone();
     start_move(&mut onward, 2, 2, 3).unwrap();
     finish_move(&mut onward, 2, 3);
@@ -333,8 +325,7 @@ fn a_machine_that_joins_again_keeps_its_copy_and_a_clone_does_not() {
 
 #[test]
 fn a_removed_machine_brings_its_copy_back_if_that_has_seen_the_last_start() {
-    for (level, is_old_clone, places) in [(KNOWN, false, [2]), (KNOWN, true, [0]), (7, false, [0])]
-    {
+    for (is_old_clone, places) in [(false, [2]), (true, [0])] {
         let mut bench = database(3, 1, plain);
         let started_at = if is_old_clone {
             1
@@ -346,13 +337,12 @@ fn a_removed_machine_brings_its_copy_back_if_that_has_seen_the_last_start() {
         bench.converge();
 
         bench.lists(2, &["rows"]);
-        bench.edit_cluster(|cluster| cluster.feature_level = level);
         bench.inspects(2, |report| {
             report.former_node = Some(NodeId::new(1));
             used_at(started_at)(report);
         });
         bench.converge();
-        assert_eq!(bench.places(), places, "{level} {is_old_clone}");
+        assert_eq!(bench.places(), places, "{is_old_clone}");
         assert_eq!(bench.has_event("outdated"), is_old_clone);
     }
 }
@@ -449,6 +439,6 @@ fn records_that_start_after_a_restore_are_corrected_too() {
     let mut bench = Bench::new((1..=3).map(skep_harness::builders::up_node).collect());
     bench.edit_cluster(|it| it.incarnation = 2);
     bench.operate(VolumeOperation::Enable(None));
-    let requests = volumes::requests(&bench.state);
-    assert!(requests.len() == 3 && requests.values().all(|it| *it == Request::InspectAll));
+    let requests = volume_requests(&bench.state);
+    assert!(requests.len() == 3 && requests.values().all(|it| *it == VolumeRequest::InspectAll));
 }

@@ -1,6 +1,5 @@
 //! A move does not stop a task that is unlikely to come back: its service fails, or is being updated.
 
-use skep_proto::level::KNOWN;
 use skep_proto::task::TaskState;
 use skep_proto::volume_move::MovePhase;
 
@@ -11,7 +10,6 @@ use crate::stateful::with_volume;
 
 fn two_members() -> Bench {
     let mut bench = running(3, 2, |it| with_volume(it, "rows-{{.Task.Slot}}"));
-    (1..=3).for_each(|node| bench.edit_node(node, |it| it.description.level = KNOWN));
     lists(&mut bench, 1, &["rows-1"]);
     lists(&mut bench, 2, &["rows-2"]);
     bench

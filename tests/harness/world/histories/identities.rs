@@ -1,6 +1,6 @@
 //! A machine that leaves and joins again brings the current copy back.
 
-use skep_manager::plan::volumes::Choice;
+use skep_manager::testing::Choice;
 use skep_proto::ids::NodeId;
 use skep_proto::spec::UpdateConfig;
 use skep_proto::task::TaskState;

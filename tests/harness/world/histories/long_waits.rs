@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use skep_manager::plan::volumes::Choice;
 use skep_manager::state::{Entry, LogEntry, Operation};
+use skep_manager::testing::Choice;
 use skep_manager::testing::backups;
 use skep_proto::option::VOLUME_WRITERS;
 use skep_proto::spec::{Mode, UpdateConfig};
@@ -33,7 +33,7 @@ impl World {
 
 #[test]
 fn a_lost_reader_stops_when_its_replacement_waits_for_the_copy_to_be_renamed() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     let mut reader = database("reader");
     reader.task.container.mounts[0].read_only = true;
     let node = world.start(reader);
@@ -53,7 +53,7 @@ fn a_lost_reader_stops_when_its_replacement_waits_for_the_copy_to_be_renamed() {
 
 #[test]
 fn a_global_task_waits_for_the_one_writer_of_its_volume_until_that_is_removed() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     let mut sole = database("db");
     sole.labels
         .insert(VOLUME_WRITERS.label.into(), "one".into());

@@ -22,7 +22,7 @@ fn await_loss(world: &mut World) {
 
 #[test]
 fn a_node_is_removed_after_the_failover() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     let node = world.start_unreported(cache());
     await_loss(&mut world);
     world.run_until(|world| world.node_of_slot(1).is_some());
@@ -34,7 +34,7 @@ fn a_node_is_removed_after_the_failover() {
 
 #[test]
 fn a_node_returns_after_the_failover_and_another_service_keeps_its_copy_current() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     let mut other = database("db");
     other.task.container.mounts = cache().task.container.mounts;
     let home = world.start(other);
@@ -49,7 +49,7 @@ fn a_node_returns_after_the_failover_and_another_service_keeps_its_copy_current(
 
 #[test]
 fn a_node_is_removed_and_the_service_is_created_again() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     let node = world.start_unreported(database("db"));
     world.await_down(node);
 

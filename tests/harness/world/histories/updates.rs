@@ -30,7 +30,7 @@ fn with_replacing(mut service: Service, slots: &[Slot]) -> Change {
 
 #[test]
 fn an_update_may_give_a_slot_back_just_after_its_old_task_has_exited_by_itself() {
-    let mut world = World::with_volumes(1, true).without_faults();
+    let mut world = World::with_volumes(1).without_faults();
     world.start(database("db"));
     let state = &world.newest;
     let (old, task) = (

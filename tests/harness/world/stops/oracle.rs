@@ -8,8 +8,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::plan::{Plan, volume_move};
+use skep_manager::plan::Plan;
 use skep_manager::state::State;
+use skep_manager::testing::volume_move;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::{Service, Update};

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_manager::plan::rebalance::{self, RebalanceScope};
-use skep_manager::plan::volume_move::{self, MoveRequest};
 use skep_manager::plan::{Author, revised};
 use skep_manager::state::{Change, State};
+use skep_manager::testing::volume_move::{self, MoveRequest};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::service::Service;
