@@ -47,8 +47,6 @@ pub use linux::LinuxKernel;
 pub use partition::Partition;
 pub(crate) use tunnel_tap::Origin;
 
-#[doc(hidden)]
-pub use crate::compat::in_kernel::*;
 use crate::names::Ns;
 use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, NamespaceSnapshot, Step};
@@ -74,7 +72,7 @@ impl KernelError {
 
     /// Returns whether the object already existed.
     #[must_use]
-    pub fn is_exists(&self) -> bool {
+    pub(crate) fn is_exists(&self) -> bool {
         self.source.raw_os_error() == Some(libc::EEXIST)
     }
 }

@@ -3,7 +3,6 @@
 //! It allocates no addresses, names or networks, runs no external programs, and touches only what it created. All
 //! decisions (`plan`, `rules`, `backends`, `names`) are pure; all side effects go through [`kernel::Kernel`].
 
-mod compat;
 mod container;
 mod dns;
 mod error;
@@ -21,8 +20,6 @@ mod repair;
 mod rules;
 pub mod standby;
 
-#[doc(hidden)]
-pub use crate::compat::in_root::*;
 pub use container::attach::HostPort;
 pub use container::interfaces::{InterfaceChange, InterfaceOptions, Interfaces};
 pub use error::NetError;

@@ -297,7 +297,7 @@ impl<K: Kernel> Netd<K> {
     ) -> Vec<Step> {
         let gateway = inner.gateway.filter(|_| rules.ingress.is_some());
         let gateway = gateway.map(|(gateway, _)| gateway.address.addr());
-        host::route_steps(rules, gateway, self.limits.borrow().keep_main_routes, seen)
+        host::route_steps(rules, gateway, seen)
     }
 }
 

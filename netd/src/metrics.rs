@@ -2,8 +2,6 @@
 
 use std::sync::LazyLock;
 
-#[doc(hidden)]
-pub use crate::compat::in_metrics::*;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;

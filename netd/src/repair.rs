@@ -43,8 +43,6 @@ const FAULT_AFTER: Duration = Duration::from_secs(2);
 /// What netd must leave as it is.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Keep the container subnets in the main routing table, which a downgrade to feature level 5 needs.
-    pub keep_main_routes: bool,
     /// Tasks that may configure their own interfaces and routes.
     pub self_managed: BTreeSet<TaskId>,
 }
@@ -88,8 +86,6 @@ pub(crate) struct Checks {
     pause: Duration,
     failing_since: Option<Instant>,
     pub(crate) fault: Option<String>,
-    /// The value of [`Limits::keep_main_routes`] in the last pass.
-    kept_main_routes: bool,
 }
 
 impl Checks {
@@ -198,11 +194,6 @@ impl<K: Kernel> Netd<K> {
             return Repairs::default();
         };
         let (begin, limits) = (Instant::now(), self.limits.borrow().clone());
-        if std::mem::replace(&mut inner.checks.kept_main_routes, limits.keep_main_routes)
-            != limits.keep_main_routes
-        {
-            inner.checks.expect_changes(std::iter::empty());
-        }
         if self.contact.has_caught_up() {
             let checks = &mut inner.checks;
             checks.outdated.append(&mut checks.learned);

@@ -19,7 +19,7 @@
 //! - A missing beacon never takes traffic from a task. If the standby process is killed with its daemon, tasks are only
 //!   replaced sooner.
 //! - Once its daemon is gone, it exits when the next standby process has started or no task runs. It also exits when
-//!   another daemon has accepted clients for 10 s, because an older release starts no standby process.
+//!   another daemon has accepted clients for 10 s without starting one.
 
 mod contact;
 mod feed;

@@ -26,7 +26,7 @@ pub struct Config {
     /// How long a client may take for a head, or be silent in a body or between requests.
     pub client_timeout: Duration,
     /// The runtimes that serve connections. Without any, the current one does.
-    pub(crate) workers: Vec<Handle>,
+    pub workers: Vec<Handle>,
 }
 
 impl Default for Config {

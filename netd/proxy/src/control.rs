@@ -175,7 +175,6 @@ impl Proxy {
                 status: failure.status.as_u16().into(),
                 age_seconds: failure.at.elapsed().as_secs(),
                 cause: failure.cause,
-                ..Default::default()
             };
             Some((url.clone(), failure))
         });
@@ -451,7 +450,6 @@ fn log_page(log: &AccessLog, query: &wire::AccessLogQuery) -> wire::AccessLogPag
         task: record.escaped(Text::Task),
         user_agent: record.escaped(Text::UserAgent),
         cause: record.escaped(Text::Cause),
-        ..Default::default()
     });
     wire::AccessLogPage {
         entries: entries.collect(),

@@ -77,32 +77,12 @@ impl<K: Kernel> Netd<K> {
     }
 
     /// Attaches a task: creates `eth0` and up in the order of `attachments`, then sets up egress, DNS and VIPs. Uses
-    /// the prepared namespace, or `netns` if the container has its own. `servers`, if any, replace the node's resolvers
-    /// for external names.
+    /// the prepared namespace, or `netns` if the container has its own. The servers in `dns`, if any, replace the
+    /// node's resolvers for external names.
     ///
     /// # Errors
     /// Fails if a network does not arrive in time, or on a kernel error; nothing is left attached then.
     pub async fn attach(
-        &self,
-        task: TaskId,
-        netns: Option<OwnedFd>,
-        attachments: &[AssignedAttachment],
-        ports: &[HostPort],
-        servers: &[IpAddr],
-    ) -> Result<(), NetError> {
-        let dns = DnsConfig {
-            servers: servers.to_vec(),
-            ..DnsConfig::default()
-        };
-        self.attach_with_dns(task, netns, attachments, ports, &dns)
-            .await
-    }
-
-    /// Like [`Self::attach`], with the search domains of the task too.
-    ///
-    /// # Errors
-    /// As for [`Self::attach`].
-    pub async fn attach_with_dns(
         &self,
         task: TaskId,
         netns: Option<OwnedFd>,

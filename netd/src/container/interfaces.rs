@@ -101,7 +101,7 @@ impl Inner {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Like [`Self::attach_with_dns`], for a standalone container. It has egress only if one of its networks does.
+    /// Like [`Self::attach`], for a standalone container. It has egress only if one of its networks does.
     ///
     /// # Errors
     /// As for [`Self::attach`].

@@ -6,8 +6,7 @@ use std::cell::RefCell;
 use std::io;
 
 use netlink_packet_core::{
-    DefaultNla, NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage,
-    NetlinkPayload,
+    NLM_F_ACK, NLM_F_APPEND, NLM_F_CREATE, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload,
 };
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, Hook as WireHook, HookNumber,
@@ -415,9 +414,4 @@ fn element(key: &[u8], value: Option<&Datum>) -> ListAttribute<SetElementAttribu
         }
     }
     ListAttribute::Element(parts)
-}
-
-/// Returns a numeric attribute.
-pub(super) fn number(kind: u16, value: u32) -> DefaultNla {
-    DefaultNla::new(kind, value.to_be_bytes().to_vec())
 }

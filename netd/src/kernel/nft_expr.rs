@@ -3,7 +3,6 @@
 use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED};
 use netlink_packet_netfilter::nftables::{ExpressionAttribute, Expressions, ListAttribute};
 
-use super::nft::number;
 use crate::nft::{Ct, Expr, Header, Meta, Reg, Side, Test};
 
 /// The register that holds a verdict.
@@ -11,6 +10,11 @@ const VERDICT: u32 = 0;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 const CT_ORIGINAL: u8 = 0;
+
+/// Returns a numeric attribute.
+pub(super) fn number(kind: u16, value: u32) -> DefaultNla {
+    DefaultNla::new(kind, value.to_be_bytes().to_vec())
+}
 
 /// Encodes one expression as an element of a rule's expression list.
 pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {

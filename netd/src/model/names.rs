@@ -2,8 +2,6 @@
 //!
 //! Pure. Every node derives the same MAC from an IP address, so MACs are never exchanged.
 
-#[doc(hidden)]
-pub use crate::compat::in_names::*;
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -19,7 +17,7 @@ pub(crate) const TUNNELS: [&str; 2] = [VXLAN, "vxlan1"];
 /// What both names start with.
 pub(crate) const TUNNEL_PREFIX: &str = "vxlan";
 /// The gateway's end of the ingress network, in that network's namespace.
-pub const GATEWAY_PORT: &str = "gw0";
+pub(crate) const GATEWAY_PORT: &str = "gw0";
 /// The node's end of the ingress network, in the node's namespace.
 pub const GATEWAY: &str = "skep-in0";
 /// The egress bridge for containers, in the node's namespace.
@@ -36,7 +34,7 @@ pub const TABLE: &str = "skep";
 /// external client with an address in a container subnet. Kubernetes, WireGuard and Tailscale use other bits.
 pub const MARK: u32 = 0x2000;
 /// netd's routing table in every namespace. The number is large because other programs use small ones.
-pub const ROUTE_TABLE: u32 = 0x736b_6570;
+pub(crate) const ROUTE_TABLE: u32 = 0x736b_6570;
 /// The payload of a peer probe.
 pub(crate) const PROBE_TAG: [u8; 4] = *b"skep";
 /// The name prefix of the host ends of egress interfaces.
@@ -49,7 +47,7 @@ pub(crate) const OPEN_PORT_PREFIX: &str = "skx";
 pub(crate) const PREFIX: [u8; 2] = [0x02, 0x73];
 /// Third and fourth byte of a gateway's MAC; the last two are the node's number. As an address it would
 /// be 115.107.0.0/16, which no overlay uses.
-pub const GATEWAY_MARK: [u8; 2] = [0x73, 0x6b];
+pub(crate) const GATEWAY_MARK: [u8; 2] = [0x73, 0x6b];
 
 /// An Ethernet address.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -65,7 +63,7 @@ impl Mac {
 
     /// The MAC of a node's gateway on the ingress network, from the node's number.
     #[must_use]
-    pub fn of_gateway(node_number: u16) -> Self {
+    pub(crate) fn of_gateway(node_number: u16) -> Self {
         let [high, low] = node_number.to_be_bytes();
         Self([
             PREFIX[0],
@@ -79,7 +77,7 @@ impl Mac {
 
     /// The bytes every gateway's MAC begins with.
     #[must_use]
-    pub fn gateway_prefix() -> [u8; 4] {
+    pub(crate) fn gateway_prefix() -> [u8; 4] {
         [PREFIX[0], PREFIX[1], GATEWAY_MARK[0], GATEWAY_MARK[1]]
     }
 }
@@ -132,7 +130,7 @@ pub fn wireguard_ns() -> Ns {
 
 /// The WireGuard device of a key slot.
 #[must_use]
-pub fn wireguard_device(slot: KeySlot) -> &'static str {
+pub(crate) fn wireguard_device(slot: KeySlot) -> &'static str {
     match slot {
         KeySlot::First => "wg0",
         KeySlot::Second => "wg1",
@@ -147,13 +145,13 @@ pub fn task_ns(task: &str) -> Ns {
 
 /// The network whose namespace is pinned under this file name, if it is one.
 #[must_use]
-pub fn network_of_ns(file: &str) -> Option<&str> {
+pub(crate) fn network_of_ns(file: &str) -> Option<&str> {
     file.strip_prefix(NETWORK)
 }
 
 /// The task whose namespace is pinned under this file name, if it is one.
 #[must_use]
-pub fn task_of_ns(file: &str) -> Option<&str> {
+pub(crate) fn task_of_ns(file: &str) -> Option<&str> {
     file.strip_prefix(TASK)
 }
 

@@ -9,8 +9,6 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
 
-#[doc(hidden)]
-pub use crate::compat::in_step::*;
 use crate::names::{Mac, Ns, ROUTE_TABLE};
 use crate::nft::Edit;
 use crate::wireguard::{DeviceState, KeyPair, PeerConfig, PublicKey};
@@ -190,7 +188,7 @@ pub enum RouteKind {
 }
 
 /// The kernel's main routing table.
-pub const MAIN_TABLE: u32 = 254;
+pub(crate) const MAIN_TABLE: u32 = 254;
 
 /// A routing policy rule that looks up netd's routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

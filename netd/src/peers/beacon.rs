@@ -1,8 +1,8 @@
 //! Beacons, with which a node's standby process tells peers that it runs, and that all backends on its node do. Pure.
 //!
 //! A probe is answered by the kernel, also for a task that has exited, or on a node whose processes all hang. A beacon has
-//! the form of a probe's reply, so that it passes the same rules. Its source address is 0.0.0.0, which older releases
-//! ignore, and its sequence number is the sender's node number.
+//! the form of a probe's reply, so that it passes the same rules. Its source address is 0.0.0.0, and its sequence
+//! number is the sender's node number.
 //!
 //! An exit notice names a backend that has exited. It is a beacon whose source address, in 0.128.0.0/9, holds the last
 //! bits of the task's ID.

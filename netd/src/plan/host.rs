@@ -105,14 +105,13 @@ pub fn egress_pool(pools: &[Ipv4Net], seen: &NamespaceSnapshot) -> Option<Ipv4Ne
 }
 
 /// Returns the steps that move the container subnets into netd's routing table. The kernel's own routes for them would
-/// capture the traffic to other hosts in these subnets. They stay with `keep_main`.
+/// capture the traffic to other hosts in these subnets.
 ///
 /// `gateway` is the node's ingress address. The egress gateway stays a local address, because containers connect to it.
 #[must_use]
 pub fn route_steps(
     rules: &NodeRules,
     gateway: Option<Ipv4Addr>,
-    keep_main: bool,
     seen: &NamespaceSnapshot,
 ) -> Vec<Step> {
     let route = |kind, (dev, to): (&str, Ipv4Net)| TableRoute {
@@ -139,7 +138,7 @@ pub fn route_steps(
     };
     let stale = seen.table_routes.iter().filter(|found| match found.table {
         ROUTE_TABLE => !routes.contains(found),
-        _ => !keep_main && captures(found),
+        _ => captures(found),
     });
     let mut steps: Vec<Step> = routes.iter().cloned().map(Step::PutTableRoute).collect();
     match routes.is_empty() {

@@ -27,15 +27,9 @@ pub struct Feed {
 }
 
 impl<K: Kernel> Netd<K> {
-    /// Returns the input for a new standby process, or `None` if this daemon has served no task yet.
-    pub fn standby_feed(&self) -> Option<Feed> {
-        let is_ready = *self.has_served_task.borrow() && self.view.borrow().is_some();
-        is_ready.then(|| self.new_feed())
-    }
-
-    /// Like [`Self::standby_feed`], but waits for the first task. Returns `None` if netd is closed before that; the future
-    /// does not keep it open.
-    pub fn standby_feed_at_first_task(&self) -> BoxFuture<'static, Option<Feed>> {
+    /// Waits until this daemon has served a task, and returns the input for a new standby process. Returns `None` if netd
+    /// is closed before that; the future does not keep it open.
+    pub fn standby_feed(&self) -> BoxFuture<'static, Option<Feed>> {
         let (feed, mut has_served_task) = (self.new_feed(), self.has_served_task.subscribe());
         Box::pin(async move {
             has_served_task.wait_for(|has| *has).await.ok()?;

@@ -33,7 +33,7 @@ const TAKEOVER_AFTER: Duration = Duration::from_secs(1);
 const BEACON_MARGIN: Duration = Duration::from_millis(200);
 /// How long queries that were forwarded may still be answered once the daemon is back.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a new daemon has to start a standby process of its own. One of an older release starts none.
+/// How long a new daemon has to start a standby process of its own.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The file, beside the records, with the PID of the newest standby process.
 const OWNER: &str = "standby.pid";

@@ -185,7 +185,7 @@ async fn with_resolver(place: PathBuf, delay: Duration) -> World {
         ..DnsConfig::default()
     };
     let netd = &world.nodes[0].netd;
-    netd.attach_with_dns(task_id(9), None, &[attachment], &[], &dns)
+    netd.attach(task_id(9), None, &[attachment], &[], &dns)
         .await
         .unwrap();
     world

@@ -87,7 +87,7 @@ async fn an_unchanged_view_needs_no_step_and_a_change_only_its_own() {
     let netd = netd(&kernel, dir.path()).await;
     let acks = netd.apply(ME, view(1).into()).await;
     assert!(acks.failures.is_empty(), "{:?}", acks.failures);
-    netd.attach(TASK, None, &[attachment()], &[], &[])
+    netd.attach(TASK, None, &[attachment()], &[], &Default::default())
         .await
         .unwrap();
     let settled = kernel.steps();
@@ -109,7 +109,7 @@ async fn a_new_daemon_adopts_and_removes_nothing_without_a_view() {
     let first = netd(&kernel, dir.path()).await;
     first.apply(ME, view(1).into()).await;
     first
-        .attach(TASK, None, &[attachment()], &[], &[])
+        .attach(TASK, None, &[attachment()], &[], &Default::default())
         .await
         .unwrap();
     drop(first);
@@ -134,7 +134,10 @@ async fn tasks_are_attached_concurrently_from_any_thread() {
         .map(|task| {
             let netd = Arc::clone(&netd);
             let task = TaskId::new(task);
-            tokio::spawn(async move { netd.attach(task, None, &[attachment()], &[], &[]).await })
+            tokio::spawn(async move {
+                netd.attach(task, None, &[attachment()], &[], &Default::default())
+                    .await
+            })
         })
         .collect();
     let applying = Arc::clone(&netd);

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use skep_netd::names::{Ns, task_ns};
-use skep_netd::{HostPort, Kernel, Limits, ProbePlan};
+use skep_netd::{HostPort, Kernel, ProbePlan};
 use skep_proto::spec::Protocol;
 
 use crate::world::*;
@@ -106,23 +106,6 @@ fn a_node_without_a_default_route_reaches_its_containers() {
             request_from(&node.kernel, &Ns::Host, to).await.unwrap();
             request_from(&world.router, &client_ns(), to).await.unwrap();
         }
-    });
-}
-
-#[test]
-fn main_routes_stay_while_a_downgrade_is_possible() {
-    run(|place| async {
-        let mut world = World::of(1, place).await;
-        world.nodes[0].netd.set_limits(Limits {
-            keep_main_routes: true,
-            ..Limits::default()
-        });
-        add_host_port(&mut world).await;
-        world.check_all(0).await;
-        assert!(world.on("node-1", "ip route").await.contains("skep0"));
-        world.nodes[0].netd.set_limits(Limits::default());
-        assert_eq!(world.check_all(0).await.repaired, [""; 0]);
-        assert!(!world.on("node-1", "ip route").await.contains("skep0"));
     });
 }
 

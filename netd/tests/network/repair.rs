@@ -298,7 +298,6 @@ fn a_task_that_manages_its_own_routes_keeps_them() {
         let world = busy_node(place).await;
         world.nodes[0].netd.set_limits(Limits {
             self_managed: [task_id(8)].into(),
-            ..Limits::default()
         });
         world
             .inside(&world.task_path(8), "ip route del default")

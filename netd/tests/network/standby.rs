@@ -20,11 +20,9 @@ fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_networ
         world.add_endpoint(NET, 2, WEB, 0);
         world.apply().await;
 
-        let mut first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        let mut first_task = world.nodes[0].netd.standby_feed();
         assert!((&mut first_task).now_or_never().is_none());
-        assert!(world.nodes[0].netd.standby_feed().is_none());
         world.attach(2, &[]).await;
-        assert!(world.nodes[0].netd.standby_feed().is_some());
         let mut feed = first_task.now_or_never().unwrap().unwrap();
         feed.next_lines().unwrap();
 
@@ -59,7 +57,7 @@ fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_networ
 fn waiting_for_the_first_task_ends_when_netd_is_closed() {
     run(|place| async {
         let mut world = World::of(1, place).await;
-        let first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        let first_task = world.nodes[0].netd.standby_feed();
         world.nodes.clear();
         assert!(first_task.await.is_none());
     });
@@ -78,7 +76,7 @@ fn the_first_lines_of_a_restarted_daemon_name_its_peers() {
         // A standalone container may ask for the empty view before the cluster's has arrived.
         assert!(world.nodes[0].netd.serve_without_view().await.is_empty());
 
-        let first_task = world.nodes[0].netd.standby_feed_at_first_task();
+        let first_task = world.nodes[0].netd.standby_feed();
         let first_lines = async { first_task.await.unwrap().next_lines().unwrap() };
         let (lines, ()) = tokio::join!(first_lines, world.take_up(0));
         let lines = String::from_utf8(lines).unwrap();

@@ -15,7 +15,6 @@ async fn read(
         host: host.to_owned(),
         tail,
         limit: 3,
-        ..Default::default()
     };
     let command = wire::ProxyCommand {
         access_log: Some(query),

@@ -113,7 +113,13 @@ impl Node {
                 ingress: false,
             }];
             self.netd
-                .attach(TaskId::new(task.into()), None, &attachments, &[], &[])
+                .attach(
+                    TaskId::new(task.into()),
+                    None,
+                    &attachments,
+                    &[],
+                    &Default::default(),
+                )
                 .await
                 .unwrap();
         }

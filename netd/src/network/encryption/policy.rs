@@ -38,7 +38,6 @@ pub(super) fn load(dir: &Path) -> EncryptionPolicy {
         version: stored.version,
         stage: EncryptionStage::new(stored.sends_encrypted, stored.accepts_both),
         changing: changing.collect(),
-        ..Default::default()
     }
 }
 
@@ -99,7 +98,6 @@ impl Inner {
             version: policy.version,
             awaited: awaited.map(|node| node.id).collect(),
             error: error.clone().unwrap_or_default(),
-            ..Default::default()
         })
     }
 }

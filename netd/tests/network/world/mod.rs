@@ -323,7 +323,13 @@ impl World {
             .find(|node| node.id == endpoints[0].1.node)
             .unwrap();
         node.netd
-            .attach(task_id(task), None, &attachments, ports, &[])
+            .attach(
+                task_id(task),
+                None,
+                &attachments,
+                ports,
+                &Default::default(),
+            )
             .await
             .unwrap();
     }

@@ -29,7 +29,6 @@ fn policy(stage: EncryptionStage) -> EncryptionPolicy {
         version: 7,
         stage,
         changing: changing.into_iter().collect(),
-        ..Default::default()
     }
 }
 
