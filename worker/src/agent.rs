@@ -156,9 +156,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         let mut state = agent.state.lock().await;
         state.found = found;
         let tools = Arc::clone(&agent.tools);
-        state
-            .running
-            .spawn(network::repair(tools, agent.assignment.subscribe()));
+        state.running.spawn(network::repair(tools));
         state
             .running
             .spawn(network::watch_peers(Arc::clone(&agent.tools)));
@@ -309,9 +307,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         let needed = assignment.contents();
         state.contents.retain(|key, _| needed.contains(key));
         let view = Arc::clone(&assignment.view);
-        self.tools
-            .netd
-            .set_limits(network::limits(&assignment, &self.tools.db));
+        self.tools.netd.set_limits(network::limits(&assignment));
         self.view.send_if_modified(|held| {
             let differs = held.as_ref() != Some(&view);
             *held = Some(Arc::clone(&view));

@@ -311,7 +311,6 @@ impl Backups {
         Ok(wire::InspectResticResponse {
             problem: problem.unwrap_or_default(),
             lacks_directory,
-            ..Default::default()
         })
     }
 }

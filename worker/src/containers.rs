@@ -10,7 +10,7 @@ pub mod health;
 mod inject;
 pub(crate) mod log_archive;
 mod pull;
-mod request;
+pub(crate) mod request;
 pub mod table;
 mod userns;
 
@@ -23,7 +23,7 @@ use skep_proto::ids::TaskId;
 use skep_proto::time::WallTime;
 
 pub use forward::sender::LogSender;
-pub use request::{ContainerRequest, Joined, Joins};
+pub use request::{ContainerRequest, Joined};
 pub use userns::UserRemap;
 
 /// A failed container operation, with a message for the user.
@@ -68,7 +68,7 @@ impl ExecError {
     }
 
     /// Creates a transient error: a later retry may succeed.
-    pub fn passing(words: impl Into<String>) -> Self {
+    pub(crate) fn passing(words: impl Into<String>) -> Self {
         Self {
             words: words.into(),
             kind: Kind::Passing,
@@ -96,12 +96,12 @@ impl ExecError {
     }
 
     /// Returns whether only different credentials can help.
-    pub fn wants_login(&self) -> bool {
+    pub(crate) fn wants_login(&self) -> bool {
         self.kind == Kind::Refused
     }
 
     /// Creates a permanent error from an error and its causes.
-    pub fn from_chain(error: &dyn std::error::Error) -> Self {
+    pub(crate) fn from_chain(error: &dyn std::error::Error) -> Self {
         Self::new(skep_proto::error::with_causes(error))
     }
 }

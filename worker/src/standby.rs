@@ -31,7 +31,7 @@ pub fn keep_standby(
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         loop {
-            let first_task = network.until_open().await.standby_feed_at_first_task();
+            let first_task = network.until_open().await.standby_feed();
             let Some(feed) = first_task.await else {
                 continue;
             };

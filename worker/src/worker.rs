@@ -77,10 +77,8 @@ pub struct Config {
     pub generic: BTreeMap<String, u64>,
     /// Managers to try in addition to the stored ones.
     pub managers: Vec<SocketAddr>,
-    /// The address that this node advertised when it joined.
-    pub door: SocketAddr,
-    /// More about how this node is reached; `None` is a local address for all traffic.
-    pub address: Option<OwnAddress>,
+    /// How this node is reached.
+    pub address: OwnAddress,
     /// Connects to other nodes.
     pub dial: Dial,
     /// Returns the roots that this node's identity chains to.
@@ -93,17 +91,6 @@ pub struct Config {
     pub again: RestartFn,
     /// Managers keep another machine with this node's identity, so no session is requested.
     pub aside: bool,
-}
-
-impl Config {
-    fn own_address(&self) -> OwnAddress {
-        self.address.unwrap_or(OwnAddress {
-            advertise: self.door,
-            nat: false,
-            interface: None,
-            data_path: None,
-        })
-    }
 }
 
 impl std::fmt::Debug for Config {
@@ -141,19 +128,11 @@ pub struct Worker {
 
 impl Worker {
     /// Recovers what a previous daemon left, then runs sessions with managers. `store` is this node's image store,
-    /// already open, since images can be loaded without a cluster.
+    /// already open, since images can be loaded without a cluster. The node's standalone containers also use `network`.
     ///
     /// # Errors
     /// Fails if this machine does not meet a requirement; nothing is changed then.
-    pub fn start(config: Config, store: Store) -> BoxFuture<'static, Result<Self, WorkerError>> {
-        Self::start_on(config, store, NodeNetwork::default())
-    }
-
-    /// Like [`Self::start`], on a network that the node's standalone containers also use.
-    ///
-    /// # Errors
-    /// As for [`Self::start`].
-    pub fn start_on(
+    pub fn start(
         config: Config,
         store: Store,
         network: NodeNetwork,
@@ -182,7 +161,7 @@ impl Worker {
         let managers = known_managers(&db, &config.managers)?;
         let (stopping, stop) = watch::channel(false);
         let (pointing, pointed) = watch::channel(None);
-        let addressing = watch::Sender::new(config.own_address());
+        let addressing = watch::Sender::new(config.address);
         let (info, updates) = watch::channel(ClusterInfo {
             managers: managers.clone(),
             rival: config.aside,

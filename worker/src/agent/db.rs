@@ -41,7 +41,7 @@ const ASSIGNMENT: &str = "assignment";
 const MANAGERS: &str = "managers";
 const DRILL: &str = "drill";
 const MOVED: &str = "moved";
-/// Present once the records are in the tagged format.
+/// Present once the records are in the tagged format. Without it, release 0.4 writes the positional one.
 const MIGRATED: &str = "tagged";
 
 /// The worker database; clones share the same handle.
@@ -53,10 +53,9 @@ pub struct Db(Arc<DbInner>);
 struct DbInner {
     path: PathBuf,
     open: RwLock<OpenDatabase>,
-    /// Whether records are written in the tagged format.
-    tagged: AtomicBool,
     queue: writer::Queue,
-    journal: Mutex<assignment::Journal>,
+    /// `None` unless the last write of the journal is known to have succeeded. A cancelled one may still reach the disk.
+    journal_tail: Mutex<Option<assignment::Tail>>,
 }
 
 #[derive(Debug)]
@@ -89,9 +88,8 @@ impl DbInner {
         Ok(Self {
             path,
             open: RwLock::new(OpenDatabase { times: 1, database }),
-            tagged: AtomicBool::new(false),
             queue: writer::Queue::default(),
-            journal: Mutex::default(),
+            journal_tail: Mutex::default(),
         })
     }
 
@@ -145,7 +143,7 @@ impl Db {
         recover::open(root, Self::open_checked)
     }
 
-    /// Opens the file and reads every record once.
+    /// Opens the file, reads every record once, and migrates those in the positional format.
     fn open_checked(root: &Path) -> Result<Self, DbError> {
         let held = DbInner::open(root.join(FILE)).map_err(failed("open"))?;
         let made = held.with(|database| {
@@ -160,36 +158,18 @@ impl Db {
         });
         made.map_err(failed("create tables"))?;
         let db = Self(Arc::new(held));
-        let tagged = db.get(MIGRATED)?.is_some();
-        db.0.tagged.store(tagged, Ordering::Relaxed);
         db.assignment()?;
         db.managers()?;
         db.drill()?;
         db.tasks(Moment::default())?;
+
+        // Both formats can be read, so a full disk need not keep the worker from starting.
+        if db.get(MIGRATED)?.is_none()
+            && let Err(error) = db.0.with(migrate)
+        {
+            tracing::warn!(%error, "cannot migrate the records of the worker database");
+        }
         Ok(db)
-    }
-
-    /// Rewrites all records in the tagged format, in one transaction. Releases below feature level 6 cannot open the
-    /// database afterwards.
-    pub async fn migrate(&self) -> Result<(), DbError> {
-        if self.format() == Format::Tagged {
-            return Ok(());
-        }
-        self.write("migrate the records", migrate).await?;
-        self.0.tagged.store(true, Ordering::Relaxed);
-        Ok(())
-    }
-
-    /// Returns whether the cluster has reached feature level 6, after which this node cannot be downgraded.
-    pub(crate) fn is_migrated(&self) -> bool {
-        self.format() == Format::Tagged
-    }
-
-    fn format(&self) -> Format {
-        match self.0.tagged.load(Ordering::Relaxed) {
-            true => Format::Tagged,
-            false => Format::Positional,
-        }
     }
 
     /// Waits until the database is no longer in use, so that it can be opened again. Call it on the last handle; writes
@@ -208,9 +188,8 @@ impl Db {
     }
 
     /// Saves the managers' addresses.
-    pub async fn keep_managers(&self, managers: &[SocketAddr]) -> Result<(), DbError> {
-        let bytes = ManagersRecord::new(managers).to_bytes(self.format());
-        self.put(MANAGERS, bytes.map_err(unreadable("managers"))?)
+    pub(crate) async fn keep_managers(&self, managers: &[SocketAddr]) -> Result<(), DbError> {
+        self.put(MANAGERS, ManagersRecord::new(managers).to_bytes())
             .await
     }
 
@@ -233,8 +212,7 @@ impl Db {
 
     /// Saves the last drill; it is durable when this returns.
     pub(crate) async fn keep_drill(&self, record: &DrillRecord) -> Result<(), DbError> {
-        let bytes = record.to_bytes(self.format());
-        self.put(DRILL, bytes.map_err(unreadable("a drill"))?).await
+        self.put(DRILL, record.to_bytes()).await
     }
 
     /// Returns the last drill, or `None` if another release saved it in another format. That is safe, since no drill
@@ -251,9 +229,8 @@ impl Db {
     }
 
     /// Saves the part of a task's state that its supervisor does not record.
-    pub async fn keep_task(&self, task: TaskId, local: &Local) -> Result<(), DbError> {
-        let bytes = TaskRecord::new(local).to_bytes(self.format());
-        let bytes = bytes.map_err(unreadable("a task"))?;
+    pub(crate) async fn keep_task(&self, task: TaskId, local: &Local) -> Result<(), DbError> {
+        let bytes = TaskRecord::new(local).to_bytes();
         self.write("save a task", move |writing| {
             let mut table = writing.open_table(TASKS)?;
             table.insert(task.bits(), bytes.as_slice())?;
@@ -263,7 +240,7 @@ impl Db {
     }
 
     /// Deletes a task's record.
-    pub async fn forget_task(&self, task: TaskId) -> Result<(), DbError> {
+    pub(crate) async fn forget_task(&self, task: TaskId) -> Result<(), DbError> {
         self.write("delete a task", move |writing| {
             let mut table = writing.open_table(TASKS)?;
             table.remove(task.bits())?;
@@ -324,10 +301,17 @@ impl Db {
     }
 }
 
+/// Rewrites all records in the tagged format, in one transaction.
+fn migrate(database: &Database) -> Result<(), redb::Error> {
+    let writing = database.begin_write()?;
+    rewrite_records(&writing)?;
+    Ok(writing.commit()?)
+}
+
 /// A record that cannot be read stays as it is: its reader reports it.
-fn migrate(writing: &redb::WriteTransaction) -> Result<(), redb::Error> {
+fn rewrite_records(writing: &redb::WriteTransaction) -> Result<(), redb::Error> {
     fn tagged<R: Record>(bytes: &[u8]) -> Option<Vec<u8>> {
-        R::from_bytes(bytes).ok()?.to_bytes(Format::Tagged).ok()
+        Some(R::from_bytes(bytes).ok()?.to_bytes())
     }
     let mut single = writing.open_table(SINGLE)?;
     let managers = single.get(MANAGERS)?;

@@ -15,7 +15,6 @@ use skep_proto::view::View;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::agent::db::Db;
 use crate::agent::task::{DriverDeps, TaskRuntime};
 use crate::node::clock::wall_now;
 
@@ -122,11 +121,10 @@ pub(super) async fn program_views<E: TaskRuntime, K: Kernel>(
 }
 
 /// Returns what netd must leave as it is under this assignment.
-pub(super) fn limits(assignment: &Assignment, db: &Db) -> Limits {
+pub(super) fn limits(assignment: &Assignment) -> Limits {
     let tasks = assignment.tasks.values();
     let self_managed = tasks.filter(|task| task.spec.container.privileges.may_configure_network());
     Limits {
-        keep_main_routes: !db.is_migrated(),
         self_managed: self_managed.map(|task| task.id).collect(),
     }
 }
@@ -166,19 +164,12 @@ impl UnreachableReport {
 }
 
 /// Repairs the node's network whenever something else changes it.
-pub(super) async fn repair<E: TaskRuntime, K: Kernel>(
-    tools: Arc<DriverDeps<E, K>>,
-    assignment: watch::Receiver<Option<Arc<Assignment>>>,
-) {
+pub(super) async fn repair<E: TaskRuntime, K: Kernel>(tools: Arc<DriverDeps<E, K>>) {
     let mut health = NetworkHealth::default();
     let (mut unreported, mut next_report, mut failures) = (Vec::new(), Instant::now(), Vec::new());
     let mut unreachable = UnreachableReport::new(Instant::now());
     loop {
         let changes = tools.netd.changes().await;
-        // The feature level can rise without a new assignment.
-        if let Some(assignment) = &*assignment.borrow() {
-            tools.netd.set_limits(limits(assignment, &tools.db));
-        }
         let repairs = tools.netd.repair(changes).await;
         for repair in &repairs.repaired {
             tracing::warn!(

@@ -294,13 +294,9 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         if let Some(leader) = unreached.and_then(|it| it.to_string().parse().ok()) {
             request.metadata_mut().insert(channel::RELAY, leader);
         }
-        if shuts_down {
-            wire::add_shutdown_metadata(request.metadata_mut());
-        }
 
         let greeted = async {
             let response = client.session(request).await?;
-            let is_repeated = wire::has_shutdown_metadata(response.metadata());
             let relayed_to = named_leader(response.metadata());
             let mut stream = response.into_inner();
             let first = stream.message().await?.and_then(|first| first.message);
@@ -308,9 +304,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                 return Err(SessionError::NoWelcome);
             };
             if shuts_down {
-                self.agent
-                    .notice()
-                    .record(welcome.shutdown_accepted || is_repeated);
+                self.agent.notice().accept();
             }
             Ok(Opened {
                 welcome,
@@ -323,7 +317,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
             .await
             .map_err(|_| SessionError::Silent)??;
         self.outbox.begin(images);
-        // Until the first response to a heartbeat, which an older leader never sends.
+        // Until the first response to a heartbeat.
         self.agent.tools.netd.expect_views_for(Duration::MAX);
         Ok(opened)
     }

@@ -36,8 +36,6 @@ enum NoticeState {
     None,
     Due,
     Accepted,
-    /// The leader is of an older release.
-    Ignored,
 }
 
 impl Notice {
@@ -46,13 +44,9 @@ impl Notice {
         *self.0.borrow() != NoticeState::None
     }
 
-    /// Records the leader's response to a request with the notice.
-    pub(crate) fn record(&self, is_accepted: bool) {
-        self.0.send_replace(if is_accepted {
-            NoticeState::Accepted
-        } else {
-            NoticeState::Ignored
-        });
+    /// Records that the leader has welcomed a session with the notice.
+    pub(crate) fn accept(&self) {
+        self.0.send_replace(NoticeState::Accepted);
     }
 
     /// Waits until a new session is needed for the notice. Cancel-safe.
@@ -69,8 +63,8 @@ impl Notice {
     async fn send(&self) -> bool {
         self.0.send_replace(NoticeState::Due);
         let mut state = self.0.subscribe();
-        let response = timeout(LEADER_TIMEOUT, state.wait_for(|it| *it != NoticeState::Due));
-        matches!(response.await, Ok(Ok(it)) if *it == NoticeState::Accepted)
+        let accepted = state.wait_for(|state| *state == NoticeState::Accepted);
+        matches!(timeout(LEADER_TIMEOUT, accepted).await, Ok(Ok(_)))
     }
 }
 

@@ -15,8 +15,6 @@ use skep_proto::option::secret_env;
 use skep_proto::spec::STOP_GRACE;
 use skep_proto::task::{TaskState, TaskStatus};
 
-#[doc(hidden)]
-pub use crate::compat::in_step::*;
 pub use crate::node::clock::Moment;
 pub use local::{
     Action, Cause, Ending, HealthState, Local, Mounts, PullBackoff, Stage, pending_files,

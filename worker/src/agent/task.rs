@@ -355,7 +355,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
         self.keep().await;
     }
 
-    /// Describes the condition of a running task, for users and for managers below level 9.
+    /// Describes the condition of a running task for users.
     fn renew_note(&mut self) {
         let note = if self.condition.lost_process {
             format!("a process was {OUT_OF_MEMORY}")

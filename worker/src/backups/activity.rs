@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use procfs_core::process::{Io, Stat};
 use skep_fs::disk_space::HumanBytes;
+use skep_runtime::procfs;
 use tokio::time::{Instant, sleep};
 
 /// Longer than restic's longest pause between two attempts.
@@ -116,41 +118,26 @@ impl Activity {
 impl Counters {
     /// Finds restic among the `members` of its cgroup, as the grandchild of the sandbox's first process.
     pub(super) fn of_restic(members: &Path, sandbox: u32) -> Option<Self> {
-        // Fields are numbered as in proc_pid_stat(5).
-        let stat = |pid: u64, field: usize| -> Option<u64> {
-            let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-            text.rsplit_once(") ")?
-                .1
-                .split(' ')
-                .nth(field - 3)?
-                .parse()
-                .ok()
-        };
-        let parent = |pid| stat(pid, 4);
+        let parent = |pid| Some(procfs::stat(pid)?.ppid);
         let members = fs::read_to_string(members).ok()?;
         let mut pids = members.lines().filter_map(|pid| pid.parse().ok());
-        let pid = pids.find(|pid| parent(*pid).and_then(parent) == Some(sandbox.into()))?;
+        let pid = pids.find(|pid| parent(*pid).and_then(parent) == Some(sandbox.cast_signed()))?;
 
-        let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
-        let counter = |name: &str| {
-            io.lines()
-                .find_map(|line| line.strip_prefix(name)?.parse().ok())
-        };
+        let io: Io = procfs::read(format!("/proc/{pid}/io")).ok()?;
+        let stat = procfs::stat(pid)?;
         Some(Self {
-            read: counter("rchar: ")?,
-            written: counter("wchar: ")?,
-            ticks: stat(pid, 14)? + stat(pid, 15)?,
+            read: io.rchar,
+            written: io.wchar,
+            ticks: stat.utime + stat.stime,
             is_runnable: is_runnable(pid),
         })
     }
 }
 
-fn is_runnable(pid: u64) -> bool {
+fn is_runnable(pid: i32) -> bool {
     let threads = fs::read_dir(format!("/proc/{pid}/task"));
     threads.into_iter().flatten().flatten().any(|thread| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ")
-            .is_some_and(|(_, fields)| fields.starts_with('R'))
+        procfs::read::<Stat>(thread.path().join("stat")).is_ok_and(|stat| stat.state == 'R')
     })
 }
 
@@ -160,7 +147,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_a_restic_that_neither_transfers_nor_computes_has_stalled() {
-        assert!(is_runnable(std::process::id().into()));
+        assert!(is_runnable(std::process::id().cast_signed()));
 
         // It is runnable for so many of ten seconds.
         for (bytes, ticks, runnable, awaits_peer, stalls) in [

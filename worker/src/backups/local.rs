@@ -150,7 +150,6 @@ impl LocalBackups for Backups {
             cluster_state,
             backup: Some(state.clone()),
             warnings,
-            ..Default::default()
         }))
     }
 
@@ -164,7 +163,6 @@ impl LocalBackups for Backups {
             Ok(wire::GetStagingUsageResponse {
                 copies: u32::try_from(copies.len()).unwrap_or(u32::MAX),
                 bytes: copies.iter().map(|copy| used_bytes(copy)).sum(),
-                ..Default::default()
             })
         });
         Ok(Response::new(usage.await?))
@@ -179,10 +177,7 @@ impl LocalBackups for Backups {
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
         let volumes = self.0.volumes.clone();
         let leaving = blocking(move || Ok(volumes.is_leaving(&name)?)).await?;
-        Ok(Response::new(wire::InspectBackupSourceResponse {
-            leaving,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::InspectBackupSourceResponse { leaving }))
     }
 }
 

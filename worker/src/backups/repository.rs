@@ -474,7 +474,6 @@ impl<'a> Repository<'a> {
                 exclusive: lock.exclusive,
                 node: node.map(WireId::to_bytes),
                 host: lock.hostname,
-                ..Default::default()
             });
         }
         Ok(locks)

@@ -98,8 +98,7 @@ pub(super) fn lock_host(node: Option<skep_proto::ids::NodeId>) -> String {
 
 /// Returns the password as restic reads it from a file: without the byte order mark that editors on Windows add.
 fn password(repository: &BackupRepository) -> &str {
-    let text = &repository.password;
-    text.strip_prefix('\u{feff}').unwrap_or(text).trim()
+    skep_proto::text::without_bom(&repository.password).trim()
 }
 
 pub(super) async fn run(

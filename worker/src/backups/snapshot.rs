@@ -158,7 +158,6 @@ impl Snapshot {
             revision: revision.unwrap_or(0),
             images: values("image").map(decode).collect::<Option<_>>()?,
             id: self.id.clone(),
-            ..Default::default()
         })
     }
 }
@@ -182,7 +181,6 @@ mod tests {
             images: vec!["sha256:ab".to_owned()],
             sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),
             origins: [(path.to_owned(), 5)].into(),
-            ..Default::default()
         };
         let arguments = arguments(&entry);
         let tags = arguments

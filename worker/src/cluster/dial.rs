@@ -4,8 +4,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-#[doc(hidden)]
-pub use crate::compat::in_dial::*;
 use futures_util::future::{BoxFuture, FutureExt};
 use skep_proto::channel::{self, Identity};
 use skep_proto::node::{Role, Roots};

@@ -21,8 +21,6 @@ use crate::cluster::info::ClusterInfo;
 mod error;
 mod store;
 
-#[doc(hidden)]
-pub use crate::compat::in_identity::*;
 pub use error::IdentityFault;
 pub use store::{IdentityStore, KeySeal};
 
@@ -73,8 +71,6 @@ pub struct Joined {
     pub raft: Option<RaftId>,
     /// The autolock setting for its keys, if it is a manager.
     pub lock: Autolock,
-    /// Whether it gets tasks; `None` from managers that do not report this and make every new node active.
-    pub availability: Option<Availability>,
 }
 
 /// Whether this machine can join a cluster that encrypts all traffic between nodes.
@@ -126,7 +122,6 @@ pub async fn rejoin(
         former: credentials.chain.first().cloned().unwrap_or_default(),
         ..Default::default()
     };
-    // A release without rejoin support treats this as a new node's join, and rejects it because the request has no id.
     ask(manager, token, (message, request.key)).await
 }
 
@@ -157,7 +152,6 @@ async fn ask(
         managers: wire::list(response.managers, "managers")?,
         raft: response.raft.map(RaftId),
         lock: wire::optional(response.lock, "lock")?.unwrap_or_default(),
-        availability: wire::enumeration::<wire::Availability, _>(response.availability, "").ok(),
     })
 }
 

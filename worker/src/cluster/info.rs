@@ -16,8 +16,6 @@ pub struct ClusterInfo {
     pub managers: Vec<SocketAddr>,
     /// The managers' node ids; empty until a manager has reported them.
     pub nodes: Vec<NodeId>,
-    /// The cluster's feature level; 0 until a manager has reported it.
-    pub feature_level: u32,
     /// This node's cluster membership; `None` until a manager has reported it.
     pub place: Option<NodeMembership>,
     /// The roots that its identity should chain to; `None` until a manager has reported them.

@@ -89,7 +89,7 @@ impl Members {
         belongs
     }
 
-    /// Returns `None` if the leader does not respond or its release lacks this RPC.
+    /// Returns `None` if the leader does not respond.
     async fn ask(&self, node: NodeId) -> Option<bool> {
         let leader = *self.leader.borrow();
         let call = async {

@@ -115,11 +115,6 @@ impl OverlayClient {
                 Err(status) => status,
             };
             match status.code() {
-                Code::Unimplemented => {
-                    return Err(Status::failed_precondition(
-                        "a manager runs a release without standalone containers on overlays; upgrade all managers",
-                    ));
-                }
                 Code::NotFound
                 | Code::FailedPrecondition
                 | Code::InvalidArgument

@@ -5,8 +5,6 @@
 
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
-pub use crate::compat::in_report::*;
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::assignment::Report;
 use skep_proto::host_problem::{HostProblem, HostProblems};
@@ -212,23 +210,17 @@ impl Outbox {
     }
 
     /// Sets the state of this node's network stack.
-    pub fn network_health(&self, health: &NetworkHealth) {
+    pub(crate) fn network_health(&self, health: &NetworkHealth) {
         if self.inner().health.replace(health.clone()).as_ref() != Some(health) {
             self.changed.notify_one();
         }
     }
 
     /// Sets this node's WireGuard keys ahead of the next check of its network stack.
-    pub fn wireguard_keys(&self, keys: Vec<WireguardKey>) {
+    pub(crate) fn wireguard_keys(&self, keys: Vec<WireguardKey>) {
         if let Some(health) = &mut self.inner().health {
             health.keys = keys;
         }
-        self.changed.notify_one();
-    }
-
-    /// Resends the state of the network stack, which managers discard until the feature level has risen.
-    pub fn resend_network_health(&self) {
-        self.inner().health_sent = None;
         self.changed.notify_one();
     }
 
@@ -256,7 +248,6 @@ impl Outbox {
         inner.images = images.clone();
         inner.images_sent = Some(images);
         inner.taken_sent.clear();
-        // An older leader discards it.
         inner.health_sent = None;
         drop(inner);
         self.changed.notify_one();
@@ -264,7 +255,7 @@ impl Outbox {
 
     /// Resends everything after the cluster was restored to an earlier state, such as a backup. Later commits are lost
     /// there, so a finished task would otherwise count as running forever.
-    pub fn tell_anew(&self) {
+    pub(crate) fn tell_anew(&self) {
         let mut inner = self.inner();
         inner.tasks.sent.clear();
         inner.volumes_sent = None;

@@ -35,8 +35,6 @@ use super::table::Containers;
 use super::{
     ContainerRequest, ExecError, Exit, InjectedFile, RecoveredContainer, UserRemap, inject,
 };
-#[doc(hidden)]
-pub use crate::compat::in_container::*;
 use crate::containers::health::Check;
 use crate::node::metrics::metrics;
 use crate::volumes::Volumes;
@@ -261,20 +259,11 @@ impl<S: Source + 'static> ContainerManager<S> {
     }
 
     /// Creates a container in the network namespace at `netns`, without starting its program. Leaves nothing
-    /// behind on failure.
+    /// behind on failure. `secrets` are `NAME=value` entries for the environment that are never stored.
     ///
     /// # Errors
     /// Fails if the image, a mount or the spec cannot be used, or the runtime fails.
-    pub async fn create_container(
-        &self,
-        request: &ContainerRequest,
-        netns: &Path,
-    ) -> Result<(), ExecError> {
-        self.create_with(request, netns, Vec::new()).await
-    }
-
-    /// Like [`Self::create_container`], with `NAME=value` entries that are never stored.
-    pub(crate) async fn create_with(
+    pub(crate) async fn create_container(
         &self,
         request: &ContainerRequest,
         netns: &Path,
@@ -437,7 +426,7 @@ impl<S: Source + 'static> ContainerManager<S> {
     }
 
     /// Returns whether the container is paused.
-    pub async fn is_paused(&self, task: TaskId) -> bool {
+    pub(crate) async fn is_paused(&self, task: TaskId) -> bool {
         let Ok(container) = self.container(task) else {
             return false;
         };
@@ -503,7 +492,7 @@ impl<S: Source + 'static> ContainerManager<S> {
     }
 
     /// Returns a container's health check: its spec's, or else the image's.
-    pub async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
+    pub(crate) async fn health_check(&self, request: &ContainerRequest) -> Option<Check> {
         let digest = self.origins.obtained(request).await.ok();
         let stored = digest.and_then(|digest| self.store.image(&digest));
         let image =

@@ -11,8 +11,6 @@ use std::time::Duration;
 use skep_proto::spec::health::{INTERVAL, RETRIES, START_INTERVAL, TIMEOUT};
 use skep_proto::spec::{HealthCheck, HealthTest};
 
-#[doc(hidden)]
-pub use crate::compat::in_health::*;
 use crate::node::clock::Moment;
 
 /// A check with all defaults filled in.
@@ -148,7 +146,7 @@ impl Health {
     }
 
     /// Skips an inconclusive check and schedules the next one as usual.
-    pub fn pass_over(&mut self, now: Moment) {
+    pub(crate) fn pass_over(&mut self, now: Moment) {
         self.next = now.after(self.pause(now));
     }
 

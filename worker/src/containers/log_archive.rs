@@ -19,7 +19,7 @@ use skep_proto::spec::STACK_LABEL;
 use skep_proto::wire::{LogGap, LogGapCause, LogGaps, TaskLog};
 use skep_runtime::runtime::Container;
 
-use super::table::NAME;
+use super::request::NAME;
 
 /// Its directory in the data root.
 pub(crate) const DIRECTORY: &str = "task-logs";
@@ -149,7 +149,6 @@ pub(crate) fn rotation_gap(
     Some(LogGap {
         of: Some(of),
         cause: LogGapCause::Rotation.into(),
-        ..Default::default()
     })
 }
 
@@ -370,7 +369,6 @@ impl Index {
         gaps.push(LogGap {
             of: Some(of),
             cause: cause.into(),
-            ..Default::default()
         });
         gaps.drain(..gaps.len().saturating_sub(MAX_GAPS));
     }

@@ -10,6 +10,9 @@ use skep_proto::resources::{Limits, Resources};
 use skep_proto::spec::{ContainerSpec, LogDriver};
 use skep_runtime::bundle::IdMap;
 
+/// The label that holds a container's name, such as `web.1.ID`.
+pub(crate) const NAME: &str = "skep.task.name";
+
 /// A container to create. The content of its secrets and configs is injected separately, since it can change later.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ContainerRequest {

@@ -14,10 +14,8 @@ use tokio::sync::watch;
 use skep_runtime::runtime::Container;
 
 use super::log_archive::{self, LogArchive};
+use super::request::NAME;
 pub(crate) use oom::{OomWatch, has_oom_kills};
-
-/// The label that holds a container's name, such as `web.1.ID`.
-pub const NAME: &str = "skep.task.name";
 
 /// Docker's label names and the skep labels that they map to.
 const DOCKER: [(&str, &str); 4] = [

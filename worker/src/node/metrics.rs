@@ -2,8 +2,6 @@
 
 use std::sync::LazyLock;
 
-#[doc(hidden)]
-pub use crate::compat::in_metrics::*;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 

@@ -32,7 +32,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
     let release = system.release().to_string_lossy().into_owned();
     labels.entry(KERNEL.to_owned()).or_insert(release);
 
-    let memory = memory(&read("/proc/meminfo"));
+    let memory = skep_runtime::procfs::total_memory();
     let limit = MEMORY_LIMITS
         .into_iter()
         .find_map(|path| read(path).trim().parse::<u64>().ok());
@@ -93,15 +93,6 @@ pub fn hostname() -> String {
         .nodename()
         .to_string_lossy()
         .into_owned()
-}
-
-/// Parses the total memory in bytes.
-fn memory(meminfo: &str) -> u64 {
-    let kibibytes = meminfo
-        .lines()
-        .find_map(|line| line.strip_prefix("MemTotal:"))
-        .and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    kibibytes.unwrap_or(0).saturating_mul(1024)
 }
 
 /// Returns the machine's routes, except the default route, plus each of its name servers. A name server behind the

@@ -52,8 +52,6 @@ impl BlobServer {
 
 #[tonic::async_trait]
 impl wire::blobs_server::Blobs for BlobServer {
-    type FetchStream = BoxStream<'static, Result<wire::BlobChunk, Status>>;
-
     async fn fetch(
         &self,
         request: Request<wire::FetchRequest>,

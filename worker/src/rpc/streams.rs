@@ -30,6 +30,7 @@ use skep_proto::engine_api;
 use skep_proto::node::Role;
 use skep_proto::wire;
 use tokio::sync::watch;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::info::ClusterInfo;
@@ -38,7 +39,6 @@ use crate::standalone::{Standalone, TaskSources};
 pub(crate) use details::Sources;
 pub(crate) use diagnosis::Diagnosis;
 use lookup::Lookup;
-use response::ResponseStream;
 use skep_runtime::runtime::Container;
 pub use standalone::StandaloneService;
 pub(crate) use tasks::TaskServer;
@@ -92,7 +92,6 @@ impl StreamServer {
             let known = TaskSources {
                 node,
                 assignment: sources.assignment.clone(),
-                info: server.info.clone(),
                 outbox: sources.outbox.clone(),
             };
             standalone.observe_tasks(known, move |it| list::event_attributes(it, node));
@@ -144,11 +143,6 @@ impl StreamServer {
 
 #[tonic::async_trait]
 impl wire::containers_server::Containers for StreamServer {
-    type LogsStream = ResponseStream<wire::ContainerLogs>;
-    type ExecStream = ResponseStream<wire::ExecOutput>;
-    type StatsStream = ResponseStream<wire::ContainerStatsAnswer>;
-    type ProbeStream = ResponseStream<wire::Probed>;
-
     async fn list(
         &self,
         request: Request<wire::ListContainersRequest>,
@@ -176,7 +170,7 @@ impl wire::containers_server::Containers for StreamServer {
                     name: entry.name,
                     state: entry.state,
                     standalone: Some(wire::StandaloneState::default()),
-                    ..v1::ContainerEntry::default()
+                    ..Default::default()
                 });
             }
         }
@@ -197,49 +191,53 @@ impl wire::containers_server::Containers for StreamServer {
     async fn logs(
         &self,
         request: Request<wire::ContainerLogsRequest>,
-    ) -> Result<Response<ResponseStream<wire::ContainerLogs>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ContainerLogs>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let log = self.served(&message.reference)?.log()?;
         let range = message.range.unwrap_or_default();
-        Ok(Response::new(logs::send(&self.readers, log, &range)?))
+        Ok(Response::new(Box::pin(logs::send(
+            &self.readers,
+            log,
+            &range,
+        )?)))
     }
 
     async fn exec(
         &self,
         request: Request<Streaming<wire::ExecInput>>,
-    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ExecOutput>>, Status> {
         self.admit(&request)?;
         let follows = engine_api::is_caller(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
         let container = self.find(&start.reference)?;
-        Ok(Response::new(exec::begin(
+        Ok(Response::new(Box::pin(exec::begin(
             container, start, input, follows,
-        )?))
+        )?)))
     }
 
     async fn stats(
         &self,
         request: Request<wire::ContainerStatsRequest>,
-    ) -> Result<Response<ResponseStream<wire::ContainerStatsAnswer>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ContainerStatsAnswer>>, Status> {
         self.admit(&request)?;
         let is_immediate = engine_api::is_caller(&request);
         let message = request.into_inner();
         for reference in &message.references {
             self.containers.find(reference)?;
         }
-        Ok(Response::new(stats::send(
+        Ok(Response::new(Box::pin(stats::send(
             self.containers.clone(),
             message,
             is_immediate,
-        )))
+        ))))
     }
 
     async fn probe(
         &self,
         request: Request<wire::ProbeRequest>,
-    ) -> Result<Response<ResponseStream<wire::Probed>>, Status> {
+    ) -> Result<Response<BoxStream<wire::Probed>>, Status> {
         self.admit(&request)?;
         let message = request.into_inner();
         let inside = message
@@ -247,7 +245,7 @@ impl wire::containers_server::Containers for StreamServer {
             .as_deref()
             .map(|task| self.find(task))
             .transpose()?;
-        Ok(Response::new(self.probes.begin(message, inside)?))
+        Ok(Response::new(Box::pin(self.probes.begin(message, inside)?)))
     }
 
     async fn diagnose_network(

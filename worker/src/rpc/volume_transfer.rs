@@ -15,13 +15,14 @@ use parking_lot::Mutex;
 use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
-use skep_proto::volume_plugin::{SCOPE_LABEL, Scope};
+use skep_proto::volume_plugin::Scope;
 use skep_proto::wire::VolumeStep;
 use skep_proto::wire::volume_transfer_client::VolumeTransferClient;
 use skep_proto::wire::{self, WireError};
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
+use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -167,8 +168,7 @@ impl TransferServer {
 
         let (volumes, name) = (self.0.volumes.clone(), request.name.clone());
         let keeps_hashes = blocking(move || Ok(read::keeps_hashes(&volumes, &name))).await?;
-        // A target of an earlier release knows only the full digest. Writes through a memory mapping may leave a file's
-        // times unchanged, and the target may have lost files.
+        // Writes through a memory mapping may leave a file's times unchanged, and the target may have lost files.
         let attempts: [(Verification, Remedy); 4] = [
             (Verification::Incremental, |_| {}),
             (Verification::Full, |_| {}),
@@ -292,8 +292,6 @@ fn run_step(
 
 #[tonic::async_trait]
 impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
-    type SendVolumeStream = ReceiverStream<Result<wire::VolumeProgress, Status>>;
-
     async fn shared_volumes(
         &self,
         request: Request<wire::SharedVolumesRequest>,
@@ -301,9 +299,12 @@ impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
         self.admit_manager(&request)?;
         let volumes = self.0.volumes.clone();
         let all = blocking(move || volumes.list()).await?.into_iter();
-        let is_shared = |it: &Volume| match it.labels.get(SCOPE_LABEL) {
-            Some(scope) => Scope::of(scope) == Scope::Global,
-            None => !it.options.is_empty(),
+        let is_shared = |volume: &Volume| {
+            if volume.is_of_plugin() {
+                volume.scope == Scope::Global
+            } else {
+                !volume.options.is_empty()
+            }
         };
         let names = all.filter(is_shared).map(|it| it.name).collect();
         Ok(Response::new(wire::SelectedVolumes { names }))
@@ -347,7 +348,7 @@ impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
     async fn send_volume(
         &self,
         request: Request<wire::SendVolumeRequest>,
-    ) -> Result<Response<ReceiverStream<Result<wire::VolumeProgress, Status>>>, Status> {
+    ) -> Result<Response<BoxStream<wire::VolumeProgress>>, Status> {
         self.admit_manager(&request)?;
         let (server, message) = (self.clone(), request.into_inner());
         let target = wire::message(message.target.clone(), "target").map_err(malformed)?;
@@ -375,7 +376,7 @@ impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
             // The leader may be gone.
             let _ = reports.send(result.map(|()| progress(true))).await;
         });
-        Ok(Response::new(ReceiverStream::new(stream)))
+        Ok(Response::new(Box::pin(ReceiverStream::new(stream))))
     }
 
     async fn receive_volume(

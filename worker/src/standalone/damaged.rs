@@ -15,7 +15,7 @@ use super::record::{History, Record};
 use super::run::LOST;
 use super::{Entry, Error, Phase, StandaloneRunner, off_runtime};
 use crate::containers::ExecError;
-use crate::containers::table::NAME;
+use crate::containers::request::NAME;
 use crate::volumes::VolumeError;
 
 /// What lists show in place of the image.

@@ -147,7 +147,7 @@ impl Handle {
     }
 
     pub(crate) async fn rename(self, name: String) -> Result<(), Error> {
-        let entry = self.entry_to_change(None).await?;
+        let entry = self.entry(None).await?;
         self.node
             .perform(move |engine| async move { engine.rename(&entry, name).await })
             .await
@@ -158,14 +158,14 @@ impl Handle {
         restart: Option<Restart>,
         resources: ResourceChange,
     ) -> Result<(), Error> {
-        let entry = self.entry_to_change(None).await?;
+        let entry = self.entry(None).await?;
         self.node
             .perform(move |engine| async move { engine.update(&entry, restart, resources).await })
             .await
     }
 
     pub(crate) async fn connect(self, used: EndpointConfig) -> Result<(), Error> {
-        let entry = self.entry_to_change(Some(&used)).await?;
+        let entry = self.entry(Some(&used)).await?;
         self.node
             .perform(move |engine| async move { engine.connect_network(&entry, used).await })
             .await
@@ -175,7 +175,7 @@ impl Handle {
         if matches!(&self.owner, Owner::Task(task) if task.has_left(&used.network)) {
             return Ok(());
         }
-        let entry = self.entry_to_change(Some(&used)).await?;
+        let entry = self.entry(Some(&used)).await?;
         self.node
             .perform(
                 move |engine| async move { engine.disconnect_network(&entry, &used.network).await },
@@ -184,10 +184,10 @@ impl Handle {
     }
 
     /// Returns the entry that records a change of its settings, or of its place on `network`.
-    async fn entry_to_change(&self, network: Option<&EndpointConfig>) -> Result<Arc<Entry>, Error> {
+    async fn entry(&self, network: Option<&EndpointConfig>) -> Result<Arc<Entry>, Error> {
         match (&self.owner, network) {
             (Owner::Task(task), Some(used)) => task.entry_for_network(used).await,
-            (Owner::Task(task), None) => task.entry_to_change().await,
+            (Owner::Task(task), None) => task.entry().await,
             (Owner::User(entry), _) => Ok(Arc::clone(entry)),
         }
     }

@@ -9,7 +9,8 @@ use skep_proto::ids::TaskId;
 use skep_runtime::runtime::Container;
 
 use super::{Entry, Error, TaskSources};
-use crate::containers::table::{Containers, NAME, NotFound};
+use crate::containers::request::NAME;
+use crate::containers::table::{Containers, NotFound};
 
 #[derive(Default)]
 pub(super) struct Registry {

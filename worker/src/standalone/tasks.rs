@@ -22,7 +22,6 @@ use super::control::{KILL, end};
 use super::events::record_event;
 use super::files::{Change, compare};
 use super::{Error, Found, Standalone, StopOptions, commit, off_runtime, settings, warn};
-use crate::cluster::info::ClusterInfo;
 use crate::cluster::report::Outbox;
 use crate::containers::table::Containers;
 
@@ -31,7 +30,6 @@ use crate::containers::table::Containers;
 pub(crate) struct TaskSources {
     pub(crate) node: NodeId,
     pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
-    pub(crate) info: watch::Receiver<ClusterInfo>,
     pub(crate) outbox: Arc<Outbox>,
 }
 

@@ -129,6 +129,16 @@ pub enum VolumeError {
         /// The cause.
         reason: String,
     },
+    /// A plugin has failed, or is not the one that the volume has.
+    #[error("cannot {act} {name}: {reason}")]
+    Plugin {
+        /// The operation.
+        act: &'static str,
+        /// The volume name.
+        name: String,
+        /// The cause.
+        reason: String,
+    },
     /// A file system operation failed.
     #[error("cannot {act} {path}: {source}")]
     Files {

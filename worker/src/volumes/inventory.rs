@@ -83,7 +83,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().join("volumes");
         let volumes = Volumes::open(&root).unwrap();
-        let create = |name| volumes.create(Some(name), &BTreeMap::new(), &BTreeMap::new());
+        let create = |name| volumes.create(Some(name), None, &BTreeMap::new(), &BTreeMap::new());
         create("rows").unwrap();
         assert_eq!(volumes.names().unwrap(), ["rows"]);
 

@@ -62,8 +62,6 @@ use skep_proto::spec::VolumeUse;
 use skep_proto::time::WallTime;
 use skep_proto::{validate, volume_plugin};
 
-#[doc(hidden)]
-pub use crate::compat::in_volumes::*;
 pub use docker_path::is_docker_installed;
 use driver::BackingMount;
 use error::IoContext;
@@ -103,9 +101,13 @@ pub struct Volume {
     pub name: String,
     /// The path of its content on this node.
     pub path: PathBuf,
+    /// Its plugin, or [`volume_plugin::LOCAL`].
+    pub driver: String,
+    /// Where its driver can use it.
+    pub scope: volume_plugin::Scope,
     /// Options of its driver.
     pub options: BTreeMap<String, String>,
-    /// Labels. For the volume of a plugin, they include those that [`volume_plugin::take_driver`] reads.
+    /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// Its creation time.
     pub created: WallTime,
@@ -115,6 +117,13 @@ pub struct Volume {
     pub users: Vec<String>,
     /// Its part in a move, or that it is an outdated copy; usually empty.
     pub status: String,
+}
+
+impl Volume {
+    /// Whether a plugin holds its data.
+    pub fn is_of_plugin(&self) -> bool {
+        self.driver != volume_plugin::LOCAL
+    }
 }
 
 /// A task's request for a volume.
@@ -200,30 +209,29 @@ impl Volumes {
     }
 
     /// Returns the name of the volume whose content is at `path`, if any.
-    pub fn name_at(&self, path: &Path) -> Option<String> {
+    pub(crate) fn name_at(&self, path: &Path) -> Option<String> {
         let name = path.strip_prefix(&self.0.root).ok()?.parent()?.to_str()?;
         (self.place(name).content() == path).then(|| name.to_owned())
     }
 
-    /// Creates a volume, or returns the existing one. Generates a name if none is given. The label
-    /// [`volume_plugin::DRIVER_LABEL`] selects a plugin. Blocks.
+    /// Creates a volume, or returns the existing one. Generates a name if none is given. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Other`] if it exists with different options.
     pub fn create(
         &self,
         name: Option<&str>,
+        plugin: Option<&str>,
         options: &BTreeMap<String, String>,
         labels: &BTreeMap<String, String>,
     ) -> Result<Volume, VolumeError> {
         let (name, mut labels) = (name.map(str::to_owned), labels.clone());
-        let driver = labels.remove(volume_plugin::DRIVER_LABEL);
         if name.is_none() {
             labels.insert(ANONYMOUS.to_owned(), String::new());
         }
         let wanted = VolumeUse {
             name,
-            driver,
+            driver: plugin.map(str::to_owned),
             options: options.clone(),
             labels: labels.clone(),
             ..VolumeUse::default()

@@ -24,7 +24,7 @@ impl Volumes {
     }
 
     /// Notes that a task's container has ended, without unmounting anything.
-    pub fn mark_stopped(&self, task: TaskId) {
+    pub(crate) fn mark_stopped(&self, task: TaskId) {
         self.stopped().insert(task.to_string());
         self.0.writers.forget(task);
     }
@@ -40,7 +40,7 @@ impl Volumes {
     }
 
     /// Makes a task a user of a volume that its container mounts, if the file that says so is missing. Blocks shortly.
-    pub fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
+    pub(crate) fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
         let place = self.place(volume);
         place.restore_user(&task.to_string(), task_name);
     }
@@ -55,7 +55,7 @@ impl Volumes {
     }
 
     /// Tasks that use a volume on a block device, which that of a plugin may be. Blocks.
-    pub fn on_block_devices(&self) -> BTreeSet<TaskId> {
+    pub(crate) fn on_block_devices(&self) -> BTreeSet<TaskId> {
         let places = self.places().unwrap_or_default().into_iter();
         let users = places
             .filter(|it| is_exclusive(it) || plugin_record(it).is_some())

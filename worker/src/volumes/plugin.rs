@@ -9,50 +9,29 @@ mod registry;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io;
 
-use serde::{Deserialize, Serialize};
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
-use skep_proto::volume_plugin::{self, DRIVER_LABEL, LOCAL, NODE_LABEL_PREFIX, SCOPE_LABEL, Scope};
+use skep_proto::volume_plugin::{self, LOCAL, NODE_LABEL_PREFIX, Scope};
 
-use super::record::{ANONYMOUS, Record, VolumeDir};
+use super::record::{ANONYMOUS, PluginRecord, Record, VolumeDir};
 use super::{VolumeError, Volumes, fill, redact};
 use client::{CallError, Client};
 pub(super) use discovery::Directories;
 pub(super) use mounts::Releases;
 pub(super) use registry::{Registry, Settings, Timeouts};
 
-/// The part of a volume's record that is about its plugin.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub(super) struct PluginRecord {
-    name: String,
-    pub(super) global: bool,
-    /// It was found by its name alone, so this node does not know how to create it.
-    adopted: bool,
-    /// This node has created it, and nothing has mounted it here yet.
-    pub(super) fresh: bool,
-}
-
 impl Record {
     pub(super) fn driver(&self) -> &str {
         self.plugin.as_ref().map_or(LOCAL, |it| &it.name)
     }
 
-    /// Returns its labels, and for the volume of a plugin those that name the driver.
-    pub(super) fn shown_labels(&self) -> BTreeMap<String, String> {
-        let mut labels = self.labels.clone();
-        volume_plugin::take_driver(&mut labels);
-        if let Some(plugin) = &self.plugin {
-            let scope = if plugin.global {
-                Scope::Global
-            } else {
-                Scope::Local
-            };
-            labels.insert(DRIVER_LABEL.to_owned(), plugin.name.clone());
-            labels.insert(SCOPE_LABEL.to_owned(), scope.as_str().to_owned());
+    pub(super) fn scope(&self) -> Scope {
+        if self.plugin.as_ref().is_some_and(|plugin| plugin.global) {
+            Scope::Global
+        } else {
+            Scope::Local
         }
-        labels
     }
 }
 
@@ -76,12 +55,11 @@ fn new_record(plugin: String, scope: Scope, wanted: &VolumeUse, task: Option<Tas
     })
 }
 
-/// [`VolumeError`] is a released type, which has no variant for plugins.
 fn error(act: &'static str, dir: &VolumeDir, reason: String) -> VolumeError {
-    VolumeError::Files {
+    VolumeError::Plugin {
         act,
-        path: dir.name.clone().into(),
-        source: io::Error::other(reason),
+        name: dir.name.clone(),
+        reason,
     }
 }
 

@@ -10,7 +10,6 @@ use std::time::UNIX_EPOCH;
 use serde::{Deserialize, Serialize};
 
 use super::error::{IoContext, VolumeError};
-use super::plugin::PluginRecord;
 use super::{driver, fill};
 use skep_fs::{cleanup, tree};
 
@@ -68,6 +67,17 @@ pub(super) struct Record {
     /// It is derived from the directory, and not on disk yet.
     #[serde(skip)]
     pub(super) rebuilt: bool,
+}
+
+/// The part of a volume's record that is about its plugin.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub(super) struct PluginRecord {
+    pub(super) name: String,
+    pub(super) global: bool,
+    /// It was found by its name alone, so this node does not know how to create it.
+    pub(super) adopted: bool,
+    /// This node has created it, and nothing has mounted it here yet.
+    pub(super) fresh: bool,
 }
 
 impl Record {

@@ -242,7 +242,7 @@ fn driver_options_are_mounted_while_the_volume_is_in_use() {
         ("o", "size=1m,noexec"),
     ]);
     rig.volumes()
-        .create(Some("memory"), &memory, &BTreeMap::new())
+        .create(Some("memory"), None, &memory, &BTreeMap::new())
         .unwrap();
     let given = rig.acquire(TASK, &named("memory")).unwrap();
     let table = || fs::read_to_string("/proc/self/mountinfo").unwrap();
@@ -397,22 +397,22 @@ fn a_created_volume_has_its_labels_and_an_invalid_name_is_refused() {
     let labels = options(&[("team", "a")]);
     let made = rig
         .volumes()
-        .create(Some("data1"), &BTreeMap::new(), &labels)
+        .create(Some("data1"), None, &BTreeMap::new(), &labels)
         .unwrap();
     assert_eq!((made.labels, made.anonymous), (labels, false));
     let again = rig
         .volumes()
-        .create(Some("data1"), &BTreeMap::new(), &BTreeMap::new());
+        .create(Some("data1"), None, &BTreeMap::new(), &BTreeMap::new());
     assert_eq!(again.unwrap().labels["team"], "a");
     let unnamed = rig
         .volumes()
-        .create(None, &BTreeMap::new(), &BTreeMap::new())
+        .create(None, None, &BTreeMap::new(), &BTreeMap::new())
         .unwrap();
     assert!(unnamed.anonymous && unnamed.name.len() == 64);
     for bad in ["../x", ".x", "a/b", ""] {
         assert!(
             rig.volumes()
-                .create(Some(bad), &BTreeMap::new(), &BTreeMap::new())
+                .create(Some(bad), None, &BTreeMap::new(), &BTreeMap::new())
                 .is_err()
         );
         assert!(rig.volumes().remove(bad).is_err());
@@ -420,7 +420,7 @@ fn a_created_volume_has_its_labels_and_an_invalid_name_is_refused() {
     let wrong = options(&[("size", "1g")]);
     assert!(
         rig.volumes()
-            .create(Some("data2"), &wrong, &BTreeMap::new())
+            .create(Some("data2"), None, &wrong, &BTreeMap::new())
             .is_err()
     );
 }

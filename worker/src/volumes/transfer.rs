@@ -6,7 +6,7 @@
 //! | Ending | Meaning |
 //! |---|---|
 //! | `Verify(false)` | The volume is in use. |
-//! | `Verify(false)`, `Digest` | [`Verification::Incremental`]. A target of release 0.2.0 ignores the digest, and so is not verified. |
+//! | `Verify(false)`, `Digest` | [`Verification::Incremental`] |
 //! | `Verify(true)`, `Digest` | [`Verification::Full`] |
 
 mod backup;
@@ -40,7 +40,7 @@ const BLOCK: u64 = 256 << 10;
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Verification {
-    /// From all content. Every release knows this one.
+    /// From all content.
     #[default]
     Full,
     /// From the hash of each file, which is read only if it may have changed since an earlier pass.

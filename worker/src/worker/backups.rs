@@ -77,10 +77,7 @@ impl NodeBackups for BackupServer {
     ) -> RpcResult<wire::OpenRepositoryResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
         let created = repository.open_or_create().await?;
-        Ok(Response::new(wire::OpenRepositoryResponse {
-            created,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::OpenRepositoryResponse { created }))
     }
 
     async fn list_locks(
@@ -89,10 +86,7 @@ impl NodeBackups for BackupServer {
     ) -> RpcResult<wire::ListLocksResponse> {
         let repository = self.repository(self.admit(request)?.repository)?;
         let locks = repository.locks().await?;
-        Ok(Response::new(wire::ListLocksResponse {
-            locks,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListLocksResponse { locks }))
     }
 
     async fn remove_locks(
@@ -152,10 +146,7 @@ impl NodeBackups for BackupServer {
         let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
         let copies = restore.fetch(&repository, &message.snapshot).await?;
         self.report_volumes().await?;
-        Ok(Response::new(wire::FetchSnapshotResponse {
-            copies,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::FetchSnapshotResponse { copies }))
     }
 
     async fn load_dump(
@@ -166,10 +157,7 @@ impl NodeBackups for BackupServer {
         let restore =
             Restore::open(&self.backups, message.restore.take().unwrap_or_default()).await?;
         let missing_bytes = restore.load(message).await?;
-        Ok(Response::new(wire::LoadDumpResponse {
-            missing_bytes,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::LoadDumpResponse { missing_bytes }))
     }
 
     async fn check_repository(
@@ -188,10 +176,7 @@ impl NodeBackups for BackupServer {
         request: Request<wire::GetBackupProgressRequest>,
     ) -> RpcResult<wire::GetBackupProgressResponse> {
         let progress = self.backups.progress(self.admit(request)?.service);
-        Ok(Response::new(wire::GetBackupProgressResponse {
-            progress,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::GetBackupProgressResponse { progress }))
     }
 
     async fn install_restore(
@@ -201,10 +186,7 @@ impl NodeBackups for BackupServer {
         let restore = Restore::open(&self.backups, self.admit(request)?).await?;
         let renamed = restore.install().await?;
         self.report_volumes().await?;
-        Ok(Response::new(wire::InstallRestoreResponse {
-            renamed,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::InstallRestoreResponse { renamed }))
     }
 
     async fn discard_restore(
@@ -225,7 +207,6 @@ impl NodeBackups for BackupServer {
         let has_check = self.healths.of(task).is_some();
         Ok(Response::new(wire::InspectHealthCheckResponse {
             has_check,
-            ..Default::default()
         }))
     }
 }

@@ -52,10 +52,7 @@ impl NodeImages for PullServer {
             image.ok_or_else(|| Status::not_found(format!("this node has no image {text}")))?;
 
         let paths = image.config.volumes.keys().cloned().collect();
-        Ok(Response::new(wire::ListImageVolumesResponse {
-            paths,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::ListImageVolumesResponse { paths }))
     }
 
     async fn pull_image(

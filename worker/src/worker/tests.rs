@@ -50,6 +50,15 @@ fn hello(desired: TaskState) -> AssignedTask {
     task
 }
 
+fn loopback() -> OwnAddress {
+    OwnAddress {
+        advertise: "127.0.0.1:2377".parse().unwrap(),
+        nat: false,
+        interface: None,
+        data_path: None,
+    }
+}
+
 #[test]
 fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
     apart(async {
@@ -66,8 +75,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
             labels: BTreeMap::new(),
             generic: BTreeMap::new(),
             managers: vec![manager.address],
-            door: "127.0.0.1:2377".parse().unwrap(),
-            address: None,
+            address: loopback(),
             dial: plain_dial(),
             worn: Arc::new(|| None),
             volumes: Worker::open_volumes(&directory.path().join("data")).unwrap(),
@@ -80,7 +88,9 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
         let flags = MsFlags::MS_NOEXEC | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
         mount(Some("tmpfs"), &run, Some("tmpfs"), flags, None::<&str>).unwrap();
         let store = Worker::open_store(&config.data_root).unwrap();
-        let worker = Worker::start(config.clone(), store.clone()).await.unwrap();
+        let worker = Worker::start(config.clone(), store.clone(), NodeNetwork::default())
+            .await
+            .unwrap();
         let (mut session, _) = manager.greet(&[]).await;
         let wanted = assignment(1, vec![hello(TaskState::Running)]);
         assert_eq!(session.whole(1, &wanted).await, "");
@@ -89,7 +99,9 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
         drop(session);
         worker.shutdown().await;
 
-        let worker = Worker::start(config, store.clone()).await.unwrap();
+        let worker = Worker::start(config, store.clone(), NodeNetwork::default())
+            .await
+            .unwrap();
         let (mut session, hello_again) = manager.greet(&[]).await;
         assert_eq!(hello_again.held.unwrap().index, 1);
         assert_eq!(hello_again.images.unwrap().digests.len(), 1);

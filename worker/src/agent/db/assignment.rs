@@ -1,9 +1,8 @@
 //! Stores the assignment as a journal: a whole one, and the differences that followed it.
 //!
-//! Below feature level 7 it is a single record. A journal deletes that record, so an older release finds no assignment
-//! rather than an outdated one, and stops nothing. If both exist, such a release has written the record since.
+//! Releases up to 0.4 write a single record until they learn that their cluster has feature level 7. A journal deletes that
+//! record. If both exist, such a release has written the record since.
 
-use parking_lot::MutexGuard;
 use prost::Message;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, TableError};
 use skep_proto::assignment::{Assignment, Generation};
@@ -15,21 +14,12 @@ use super::record::{Format, RecordError};
 use super::{ASSIGNMENT, Db, SINGLE, VERSION};
 
 const JOURNAL: TableDefinition<'_, u32, &[u8]> = TableDefinition::new("assignment-journal");
-/// The first feature level with a journal.
-const JOURNAL_LEVEL: u32 = 7;
 /// Bounds the time to read the journal, since applying a difference copies the view.
 const MAX_DIFFERENCES: u32 = 256;
 
-#[derive(Debug, Default)]
-pub(super) struct Journal {
-    is_enabled: bool,
-    /// `None` unless the last write is known to have succeeded. A cancelled one may still reach the disk.
-    tail: Option<Tail>,
-}
-
 /// The end of the journal.
 #[derive(Debug)]
-struct Tail {
+pub(super) struct Tail {
     generation: Generation,
     entry: u32,
     /// The bytes that may be appended before the differences are larger than the whole assignment.
@@ -48,17 +38,8 @@ impl Tail {
 }
 
 impl Db {
-    fn journal(&self) -> MutexGuard<'_, Journal> {
-        self.0.journal.lock()
-    }
-
-    /// Chooses the format of later assignments by the cluster's feature level.
-    pub(crate) fn set_level(&self, level: u32) {
-        self.journal().is_enabled = level >= JOURNAL_LEVEL;
-    }
-
     /// Saves the assignment; it is durable when this returns.
-    pub async fn keep_assignment(&self, assignment: &Assignment) -> Result<(), DbError> {
+    pub(crate) async fn keep_assignment(&self, assignment: &Assignment) -> Result<(), DbError> {
         let mut message = wire::Assignment::from(assignment);
         drop_credentials(&mut message.tasks);
         let bytes = encode(&message);
@@ -67,21 +48,15 @@ impl Db {
             entry: 0,
             spare: bytes.len(),
         };
-        self.journal().tail = None;
-        let is_journal = self.journal().is_enabled;
+        *self.0.journal_tail.lock() = None;
         self.write("save the assignment", move |writing| {
             writing.delete_table(JOURNAL)?;
-            let mut single = writing.open_table(SINGLE)?;
-            if is_journal {
-                single.remove(ASSIGNMENT)?;
-                writing.open_table(JOURNAL)?.insert(0, bytes.as_slice())?;
-            } else {
-                single.insert(ASSIGNMENT, bytes.as_slice())?;
-            }
+            writing.open_table(SINGLE)?.remove(ASSIGNMENT)?;
+            writing.open_table(JOURNAL)?.insert(0, bytes.as_slice())?;
             Ok(())
         })
         .await?;
-        self.journal().tail = is_journal.then_some(tail);
+        *self.0.journal_tail.lock() = Some(tail);
         Ok(())
     }
 
@@ -94,8 +69,7 @@ impl Db {
         let mut message = wire::Difference::from(difference);
         drop_credentials(&mut message.put_tasks);
         let bytes = encode(&message);
-        let tail = self.journal().tail.take();
-        let tail = tail.filter(|_| self.journal().is_enabled);
+        let tail = self.0.journal_tail.lock().take();
         let Some(tail) = tail.and_then(|it| it.after(difference, bytes.len())) else {
             return self.keep_assignment(result).await;
         };
@@ -107,7 +81,7 @@ impl Db {
             Ok(())
         })
         .await?;
-        self.journal().tail = Some(tail);
+        *self.0.journal_tail.lock() = Some(tail);
         Ok(())
     }
 

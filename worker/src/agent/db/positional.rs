@@ -1,14 +1,14 @@
-//! The record format of releases up to feature level 5: postcard, where a field is known by its position.
+//! Reads the positional record format: postcard, where a field is known by its position.
 //!
-//! It is frozen. New fields go into the tagged records only.
+//! Releases up to 0.4 write it until they learn that their cluster has feature level 6.
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
 use super::record::{
-    CauseRecord, DrillRecord, EndingRecord, FileRecord, ManagersRecord, Positional, RecordError,
-    TaskRecord, UndoneRecord,
+    DrillRecord, EndingRecord, FileRecord, ManagersRecord, Positional, RecordError, TaskRecord,
+    UndoneRecord,
 };
 use crate::agent::step::Cause;
 
@@ -21,16 +21,12 @@ type Files = (Vec<(u128, u64)>, Vec<(u128, u64)>);
 /// Id, accepted, fuse, restarts, and when it failed, when it was undone and the error.
 type Drill = (u128, u64, u64, bool, Option<(u64, u64, String)>);
 
-#[derive(Serialize, Deserialize)]
+#[derive(Deserialize)]
 enum OldCause {
     Exited(i32),
     NotStarted,
     Cancelled,
     Lost,
-}
-
-fn write(value: &impl Serialize) -> Result<Vec<u8>, RecordError> {
-    postcard::to_stdvec(value).map_err(RecordError::damaged)
 }
 
 fn take<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), RecordError> {
@@ -48,25 +44,6 @@ fn take_optional<'a, T: Default + Deserialize<'a>>(
 }
 
 impl Positional for TaskRecord {
-    fn write_positional(&self) -> Result<Vec<u8>, RecordError> {
-        let ending = self.ending.as_ref().map(|ending| {
-            let cause = match ending.cause() {
-                CauseRecord::Exited => OldCause::Exited(ending.exit_code),
-                CauseRecord::NotStarted => OldCause::NotStarted,
-                CauseRecord::Cancelled => OldCause::Cancelled,
-                CauseRecord::Lost => OldCause::Lost,
-            };
-            (cause, ending.error.clone(), ending.removed)
-        });
-        let parts = |files: &[FileRecord]| -> Result<Vec<_>, RecordError> {
-            files.iter().map(FileRecord::parts).collect()
-        };
-        let task: Task = (self.since_ms, self.stopped, self.killed, ending);
-        let health: Health = (self.healthy, self.unhealthy.clone());
-        let files: Files = (parts(&self.secrets)?, parts(&self.configs)?);
-        write(&(task, health, files))
-    }
-
     fn read_positional(body: &[u8]) -> Result<Self, RecordError> {
         let ((since_ms, stopped, killed, ending), rest) = take::<Task>(body)?;
         let ((healthy, unhealthy), rest) = take_optional::<Health>(rest)?;
@@ -94,29 +71,12 @@ impl Positional for TaskRecord {
 }
 
 impl Positional for ManagersRecord {
-    fn write_positional(&self) -> Result<Vec<u8>, RecordError> {
-        write(&self.addresses()?)
-    }
-
     fn read_positional(body: &[u8]) -> Result<Self, RecordError> {
         Ok(Self::new(&take::<Vec<SocketAddr>>(body)?.0))
     }
 }
 
 impl Positional for DrillRecord {
-    fn write_positional(&self) -> Result<Vec<u8>, RecordError> {
-        let undone = self.undone.clone();
-        let undone = undone.map(|it| (it.failed_after_ms, it.undone_after_ms, it.error));
-        let drill: Drill = (
-            self.id,
-            self.accepted_ms,
-            self.fuse_ms,
-            self.restarts,
-            undone,
-        );
-        write(&drill)
-    }
-
     fn read_positional(body: &[u8]) -> Result<Self, RecordError> {
         let ((id, accepted_ms, fuse_ms, restarts, undone), _) = take::<Drill>(body)?;
         Ok(Self {

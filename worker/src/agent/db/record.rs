@@ -1,7 +1,6 @@
 //! The records of the worker database: a format byte, then a protobuf message.
 //!
-//! To add a field, give it a new tag. Its default must mean "not known": older records lack it, and so do records that are
-//! written in the positional format while the cluster is below feature level 6.
+//! To add a field, give it a new tag. Its default must mean "not known": older records lack it.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -17,7 +16,7 @@ use crate::containers::health::PriorHealth;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(super) enum Format {
-    /// postcard, as written up to feature level 5.
+    /// postcard, which is only read.
     Positional = 1,
     /// protobuf.
     Tagged = 2,
@@ -50,24 +49,18 @@ impl RecordError {
     }
 }
 
-/// Converts a record from and to the positional format.
+/// Reads a record in the positional format.
 pub(super) trait Positional: Sized {
-    fn write_positional(&self) -> Result<Vec<u8>, RecordError>;
     fn read_positional(body: &[u8]) -> Result<Self, RecordError>;
 }
 
-/// A record in either format.
+/// A record that is read in either format, and written in the tagged one.
 pub(super) trait Record: Positional {
     fn write_tagged(&self) -> Vec<u8>;
     fn read_tagged(body: &[u8]) -> Result<Self, RecordError>;
 
-    fn to_bytes(&self, format: Format) -> Result<Vec<u8>, RecordError> {
-        let mut bytes = match format {
-            Format::Positional => self.write_positional()?,
-            Format::Tagged => self.write_tagged(),
-        };
-        bytes.insert(0, format as u8);
-        Ok(bytes)
+    fn to_bytes(&self) -> Vec<u8> {
+        [vec![Format::Tagged as u8], self.write_tagged()].concat()
     }
 
     fn from_bytes(bytes: &[u8]) -> Result<Self, RecordError> {
@@ -136,7 +129,7 @@ impl FileRecord {
         Self { id, revision }
     }
 
-    pub(super) fn parts(&self) -> Result<(u128, u64), RecordError> {
+    fn parts(&self) -> Result<(u128, u64), RecordError> {
         Ok((read_id(&self.id)?, self.revision))
     }
 }

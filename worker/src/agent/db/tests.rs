@@ -131,7 +131,7 @@ async fn a_write_refused_by_a_full_disk_is_saved_later() {
     nix::mount::umount(directory.path()).unwrap();
 }
 
-/// Records as feature level 5 writes them.
+/// Records in the positional format.
 const OLD_TASK: &[u8] =
     b"\x01\x09\x01\x00\x01\x00\x9e\x02\x03why\x01\x00\x01\x03bad\x01\x03\x02\x01\x03\x07";
 const OLD_MANAGERS: &[u8] = b"\x01\x01\x00\x0a\x00\x00\x01\xc9\x12";
@@ -147,7 +147,7 @@ fn raw(db: &Db) -> [Vec<u8>; 3] {
 }
 
 #[tokio::test]
-async fn records_keep_the_old_format_until_they_are_migrated() {
+async fn positional_records_are_migrated_on_opening() {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
     let now = Moment::default();
@@ -188,27 +188,34 @@ async fn records_keep_the_old_format_until_they_are_migrated() {
         assert_eq!(db.managers().unwrap(), managers);
         assert_eq!(db.drill().unwrap().as_ref(), Some(&drill));
     };
-    write(&db).await;
-    assert_eq!(raw(&db), [OLD_TASK, OLD_MANAGERS, OLD_DRILL]);
+    let positional = |writing: &redb::WriteTransaction| {
+        writing.open_table(TASKS)?.insert(1, OLD_TASK)?;
+        let mut single = writing.open_table(SINGLE)?;
+        single.insert(MANAGERS, OLD_MANAGERS)?;
+        single.insert(DRILL, OLD_DRILL)?;
+        single.remove(MIGRATED)?;
+        Ok(())
+    };
+    db.write("test", positional).await.unwrap();
     reads_back(&db);
 
-    db.migrate().await.unwrap();
+    let db = reopened(&directory, db);
     let migrated = raw(&db);
     assert!(
         migrated
             .iter()
             .all(|record| record[0] == Format::Tagged as u8)
     );
-    let db = reopened(&directory, db);
+    assert!(db.get(MIGRATED).unwrap().is_some());
     reads_back(&db);
     write(&db).await;
-    assert_eq!(raw(&db), migrated, "the format outlives a restart");
+    assert_eq!(raw(&db), migrated);
 }
 
 #[test]
 fn a_field_of_a_later_release_is_skipped() {
     let record = TaskRecord::from_bytes(OLD_TASK).unwrap();
-    let mut bytes = record.to_bytes(Format::Tagged).unwrap();
+    let mut bytes = record.to_bytes();
     // Tag 15, the number 1.
     bytes.extend([15 << 3, 1]);
     assert_eq!(TaskRecord::from_bytes(&bytes).unwrap(), record);

@@ -145,11 +145,10 @@ mod tests {
         let refused = Filler::open(Path::new(SYSTEM), fill(0, false));
         let refused = refused.err().unwrap();
         assert!(refused.contains("--allow-shared"), "{refused}");
-        // It is opened, and takes nothing before it is told to.
-        let shared = Filler::open(Path::new("/var/tmp"), fill(u64::MAX, true));
-        if let Ok(mut shared) = shared {
-            assert_eq!(shared.fill().unwrap(), Filled::Whole);
-            assert_eq!(shared.length, 0);
-        }
+
+        // The file is anonymous, and the reserve leaves it nothing to allocate.
+        let mut shared = Filler::open(Path::new(SYSTEM), fill(u64::MAX, true)).unwrap();
+        assert_eq!(shared.fill().unwrap(), Filled::Whole);
+        assert_eq!(shared.length, 0);
     }
 }

@@ -51,11 +51,7 @@ pub(super) fn send_reached(
 
     let is_confirmed = |id: &&Vec<u8>| wire::id(id, "silent_nodes").is_ok_and(&has_beacon);
     let confirmed = Vec::from_iter(nodes.iter().filter(is_confirmed).cloned());
-    let reached = wire::ReachedNodes {
-        nodes,
-        confirmed,
-        ..Default::default()
-    };
+    let reached = wire::ReachedNodes { nodes, confirmed };
     send(sender, wire::worker_message::Message::Reached(reached))
 }
 
@@ -86,7 +82,6 @@ pub(super) fn send_report(
         paused: tasks_with(|condition| condition.is_paused),
         lost_process: tasks_with(|condition| condition.lost_process),
         ended_at_memory_limit: tasks_with(|condition| condition.ended_at_memory_limit),
-        ..Default::default()
     };
     let report = wire::NumberedReport {
         number: *number,
@@ -95,7 +90,6 @@ pub(super) fn send_report(
     let message = wire::WorkerMessage {
         message: Some(wire::worker_message::Message::Report(report)),
         conditions: Some(conditions),
-        ..Default::default()
     };
     sender.try_send(message).map_err(|_| SessionError::Full)
 }
@@ -152,10 +146,7 @@ pub(super) fn send_silent_tasks(
     }
     let tasks = silent.iter().map(|task| task.to_bytes()).collect();
     *sent = silent;
-    let message = wire::SilentTasks {
-        tasks,
-        ..Default::default()
-    };
+    let message = wire::SilentTasks { tasks };
     send(sender, wire::worker_message::Message::SilentTasks(message))
 }
 
@@ -171,7 +162,6 @@ pub(super) fn send_probes<K: Kernel>(
         .map(|pressure| wire::MemoryPressure {
             grown: pressure.grown.unwrap_or_default(),
             killed: pressure.killed.unwrap_or_default(),
-            ..Default::default()
         });
     let report = wire::ProbeReport {
         memory,
@@ -191,7 +181,6 @@ pub(super) fn send_probes<K: Kernel>(
             .map(WireId::to_bytes)
             .collect(),
         slow_disk: outbox.has_slow_disk(),
-        ..Default::default()
     };
     if *sent == report {
         return Ok(());
@@ -200,8 +189,8 @@ pub(super) fn send_probes<K: Kernel>(
     send(sender, wire::worker_message::Message::Probes(report))
 }
 
-/// Sends the engine labels if they differ from `sent`. They go in a repeated hello, which older managers ignore. A new
-/// session would do too, but interrupts this node's traffic.
+/// Sends the engine labels if they differ from `sent`. They go in a repeated hello. A new session would do too, but
+/// interrupts this node's traffic.
 pub(super) fn send_labels(
     sender: &Sender,
     labels: BTreeMap<String, String>,

@@ -114,7 +114,7 @@ impl Route {
     /// Returns once a better route is known to work. `acked` changes with each response to a heartbeat.
     pub(super) async fn wait_for_better(self, mut acked: watch::Receiver<()>) -> SessionError {
         let detour = async {
-            // An older leader responds to no heartbeat.
+            // Silence counts from the first response, which may wait behind the session's first assignment.
             acked.changed().await.ok()?;
             loop {
                 tokio::select! {
@@ -206,8 +206,8 @@ impl Route {
 mod tests {
     use super::*;
 
-    /// The last manager leads and cannot be reached. Of the others one relays, one has no leader, and the rest are of
-    /// a release that only names the leader.
+    /// The last manager leads and cannot be reached. Of the others one relays, one has no leader, and the rest
+    /// only name the leader.
     #[test]
     fn the_only_manager_that_relays_is_found_from_every_start() {
         let managers = [0, 1, 2, 3, 4].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));

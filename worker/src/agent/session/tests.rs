@@ -10,6 +10,7 @@ use skep_proto::node::Role;
 use skep_proto::task::TaskState;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
+use tonic::codegen::BoxStream;
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response};
 use wire::manager_message::Message as ToWorker;
@@ -43,12 +44,10 @@ struct Service {
 
 #[tonic::async_trait]
 impl wire::dispatch_server::Dispatch for Service {
-    type SessionStream = ReceiverStream<Result<wire::ManagerMessage, Status>>;
-
     async fn session(
         &self,
         request: Request<Streaming<wire::WorkerMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
+    ) -> Result<Response<BoxStream<wire::ManagerMessage>>, Status> {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
         }
@@ -63,7 +62,7 @@ impl wire::dispatch_server::Dispatch for Service {
                 early: VecDeque::new(),
             })
             .map_err(|_| Status::unavailable("the test takes no more sessions"))?;
-        Ok(Response::new(ReceiverStream::new(receiver)))
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
     }
 
     async fn holders(
@@ -146,8 +145,9 @@ impl Manager {
             session: 1,
             heartbeat_ms: 50,
             down_after_ms: 1000,
+            shutdown_accepted: hello.shutting_down,
             managers: Some(wire::Managers {
-                feature_level: 0,
+                feature_level: skep_proto::level::KNOWN,
                 addresses: managers.iter().map(|address| (*address).into()).collect(),
                 ..Default::default()
             }),
@@ -383,7 +383,7 @@ async fn a_previously_unknown_leader_is_found() {
     let (session, _) = leader.greet(&[follower.address]).await;
     session
         .send(ToWorker::Managers(wire::Managers {
-            feature_level: 0,
+            feature_level: skep_proto::level::KNOWN,
             addresses: vec![leader.address.into(), follower.address.into()],
             ..Default::default()
         }))
@@ -418,7 +418,7 @@ async fn a_node_learns_the_managers_and_its_own_membership() {
     };
     session
         .send(ToWorker::Managers(wire::Managers {
-            feature_level: 0,
+            feature_level: skep_proto::level::KNOWN,
             addresses: vec![manager.address.into()],
             nodes: vec![wire::WireId::to_bytes(one)],
         }))

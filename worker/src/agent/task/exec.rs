@@ -25,27 +25,13 @@ pub trait TaskRuntime: Send + Sync + 'static {
     fn fetch(&self, task: &AssignedTask) -> impl Future<Output = Result<(), ExecError>> + Send;
 
     /// Creates a task's container in the network namespace at `netns`, without starting its program. Leaves nothing
-    /// behind on failure.
+    /// behind on failure. `secrets` are `NAME=value` entries for the environment that are never stored.
     fn create(
         &self,
         task: &AssignedTask,
         netns: &Path,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send;
-
-    /// Like [`Self::create`], with `NAME=value` entries for the environment that are never stored.
-    fn create_with_secrets(
-        &self,
-        task: &AssignedTask,
-        netns: &Path,
         secrets: Vec<String>,
-    ) -> impl Future<Output = Result<(), ExecError>> + Send {
-        async move {
-            if !secrets.is_empty() {
-                return Err(ExecError::new("this executor cannot set secret variables"));
-            }
-            self.create(task, netns).await
-        }
-    }
+    ) -> impl Future<Output = Result<(), ExecError>> + Send;
 
     /// Mounts files into the task's created or running container, each atomically replacing the previous one at its
     /// path. Their content is never written to disk.
@@ -217,17 +203,13 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         Ok(())
     }
 
-    async fn create(&self, task: &AssignedTask, netns: &Path) -> Result<(), ExecError> {
-        self.create_container(&container_request(task), netns).await
-    }
-
-    async fn create_with_secrets(
+    async fn create(
         &self,
         task: &AssignedTask,
         netns: &Path,
         secrets: Vec<String>,
     ) -> Result<(), ExecError> {
-        self.create_with(&container_request(task), netns, secrets)
+        self.create_container(&container_request(task), netns, secrets)
             .await
     }
 

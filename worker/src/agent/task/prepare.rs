@@ -52,7 +52,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     async fn attach_networks(&self, order: &TaskAssignment) -> Result<(), NetError> {
         let (netd, task) = (&self.tools.netd, &order.task);
         let dns = &task.spec.container.dns;
-        netd.attach_with_dns(self.id, None, &task.attachments, &order.ports, dns)
+        netd.attach(self.id, None, &task.attachments, &order.ports, dns)
             .await
     }
 
@@ -81,10 +81,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     ) -> Result<(), ExecError> {
         let task = expand_templates(&order.task).map_err(|error| ExecError::from_chain(&error))?;
         let secrets = secret_variables(&order.task, &order.contents)?;
-        self.tools
-            .exec
-            .create_with_secrets(&task, netns, secrets)
-            .await
+        self.tools.exec.create(&task, netns, secrets).await
     }
 
     async fn finish_creation(&mut self, order: &TaskAssignment, created: Result<(), ExecError>) {

@@ -70,7 +70,12 @@ impl TaskRuntime for FakeExec {
         }
     }
 
-    async fn create(&self, task: &AssignedTask, _netns: &Path) -> Result<(), ExecError> {
+    async fn create(
+        &self,
+        task: &AssignedTask,
+        _netns: &Path,
+        _secrets: Vec<String>,
+    ) -> Result<(), ExecError> {
         self.note("create");
         self.may_panic("create", task.id);
         self.set(task.id, FakeStage::Created);

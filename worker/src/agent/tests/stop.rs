@@ -246,15 +246,15 @@ async fn a_shutdown_signals_a_task_once_it_is_withdrawn_or_no_leader_does_that()
             let notice = node.agent().notice();
             notice.due().await;
             assert!(notice.is_given());
-            notice.record(leader_withdraws);
             if leader_withdraws {
+                notice.accept();
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 assert_eq!(node.exec.acts(), ["fetch", "create", "start"]);
                 node.assign(2, vec![task(TaskState::Shutdown)]).await;
             }
-            node.reported(TASK, TaskState::Shutdown).await;
         };
         tokio::join!(node.agent().stop_tasks(Duration::ZERO), leader);
+        node.reported(TASK, TaskState::Shutdown).await;
         assert_eq!(node.exec.acts()[3..], ["signal"]);
     }
 }

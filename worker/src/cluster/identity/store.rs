@@ -13,11 +13,11 @@ use skep_proto::channel::Credentials;
 use super::error::IdentityFault;
 
 const FILE: &str = "identity";
-/// The first byte of the file up to feature level 5, which is followed by postcard.
+/// The first byte of a file in postcard, which is only read. Releases up to 0.4 write it when they join.
 const POSITIONAL: u8 = 1;
 /// The same format with a sealed key.
 const POSITIONAL_SEALED: u8 = 2;
-/// The first byte from feature level 6 on, which is followed by protobuf.
+/// The first byte of a file in protobuf.
 const TAGGED: u8 = 3;
 
 /// Seals and unseals this node's key.
@@ -85,16 +85,6 @@ impl Stored {
             false => Ok(stored),
         }
     }
-
-    fn to_bytes(&self, tagged: bool) -> io::Result<Vec<u8>> {
-        let positional = || postcard::to_stdvec(&(&self.chain, &self.key, &self.root));
-        let (version, body) = match (tagged, self.sealed) {
-            (true, _) => (TAGGED, Ok(self.encode_to_vec())),
-            (false, false) => (POSITIONAL, positional()),
-            (false, true) => (POSITIONAL_SEALED, positional()),
-        };
-        Ok([&[version], body.map_err(io::Error::other)?.as_slice()].concat())
-    }
 }
 
 impl IdentityStore {
@@ -126,7 +116,7 @@ impl IdentityStore {
         self.0.root.join(FILE)
     }
 
-    /// Rewrites the file in the tagged format, which releases below feature level 6 cannot read.
+    /// Rewrites a file of the positional format in the tagged one. A sealed key stays sealed.
     ///
     /// # Errors
     /// When the file cannot be read or written; then the old one stays.
@@ -138,7 +128,7 @@ impl IdentityStore {
         let Some(stored) = self.stored()? else {
             return Ok(());
         };
-        self.replace(&stored, true).map_err(self.failed("migrate"))
+        self.replace(&stored).map_err(self.failed("migrate"))
     }
 
     /// Loads the credentials, if this node has any.
@@ -241,13 +231,14 @@ impl IdentityStore {
                 key: sealed.unwrap_or_else(|| credentials.key.clone()),
                 root: credentials.root.clone(),
             };
-            self.replace(&stored, self.is_tagged())
+            self.replace(&stored)
         };
         write().map_err(self.failed("save"))
     }
 
-    fn replace(&self, stored: &Stored, tagged: bool) -> io::Result<()> {
-        skep_fs::atomic::replace(&self.path(), &stored.to_bytes(tagged)?, 0o600)
+    fn replace(&self, stored: &Stored) -> io::Result<()> {
+        let bytes = [vec![TAGGED], stored.encode_to_vec()].concat();
+        skep_fs::atomic::replace(&self.path(), &bytes, 0o600)
     }
 
     fn unreadable(&self, reason: String) -> IdentityFault {
@@ -274,11 +265,10 @@ mod tests {
     }
 
     #[test]
-    fn the_file_keeps_the_old_format_until_it_is_migrated() {
+    fn a_positional_file_is_migrated() {
         let directory = tempfile::tempdir().unwrap();
         let store = IdentityStore::new(directory.path());
-        store.store(&credentials()).unwrap();
-        assert_eq!(fs::read(store.path()).unwrap(), [1, 1, 2, 1, 2, 1, 3, 1, 4]);
+        fs::write(store.path(), [1, 1, 2, 1, 2, 1, 3, 1, 4]).unwrap();
         store.migrate().unwrap();
         let migrated = fs::read(store.path()).unwrap();
         assert_eq!(migrated[0], TAGGED);

@@ -83,5 +83,8 @@ fn error_causes_appear_once() {
         what: "the archive".to_owned(),
         source: inner,
     };
-    assert_eq!(with_causes(&outer), "cannot read the archive: no space");
+    assert_eq!(
+        skep_proto::error::with_causes(&outer),
+        "cannot read the archive: no space"
+    );
 }

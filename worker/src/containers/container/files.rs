@@ -205,11 +205,12 @@ pub(crate) fn node_resolv_conf() -> String {
 
 fn hosts(spec: &ContainerSpec, own: &[String], hostname: &str) -> String {
     let mut text = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n".to_owned();
-    let gateway = spec.uses_host_gateway().then(node_address);
     for (name, address) in &spec.hosts {
-        let address = gateway
-            .filter(|_| *address == host::GATEWAY)
-            .unwrap_or(*address);
+        let address = if *address == host::GATEWAY {
+            node_address()
+        } else {
+            *address
+        };
         text.push_str(&format!("{address}\t{name}\n"));
     }
     text + &own_hosts(own, hostname)

@@ -121,7 +121,7 @@ fn disk(path: &str) -> Result<(u32, u32), String> {
 impl<S: Source + 'static> ContainerManager<S> {
     /// Sets how users are remapped.
     #[must_use]
-    pub fn with_remap(self, remap: UserRemap) -> Self {
+    pub(crate) fn with_remap(self, remap: UserRemap) -> Self {
         Self { remap, ..self }
     }
 

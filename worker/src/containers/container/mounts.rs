@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use procfs_core::process::{MountInfo, MountOptFields};
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
+use skep_runtime::procfs;
 
 use super::super::ExecError;
 use super::targets::{self, Target};
@@ -238,20 +240,24 @@ fn exists(path: &str) -> Result<(), ExecError> {
 
 /// Checks that the host mount of `path` supports the requested propagation.
 fn check_propagation(path: &str, propagation: Propagation) -> Result<(), ExecError> {
-    let needed: &[&str] = match propagation {
+    let allows_slave = match propagation {
         Propagation::Private | Propagation::Rprivate => return Ok(()),
-        Propagation::Shared | Propagation::Rshared => &["shared:"],
-        Propagation::Slave | Propagation::Rslave => &["shared:", "master:"],
+        Propagation::Shared | Propagation::Rshared => false,
+        Propagation::Slave | Propagation::Rslave => true,
     };
-    let table = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
+    let propagates = |field: &MountOptFields| match field {
+        MountOptFields::Shared(_) => true,
+        MountOptFields::Master(_) => allows_slave,
+        _ => false,
+    };
+    let mounts = procfs::mounts().unwrap_or_default();
     let real = fs::canonicalize(path).unwrap_or_else(|_| PathBuf::from(path));
-    let (point, fields) = mounted_on(&table, &real).unwrap_or_default();
-    if fields
-        .iter()
-        .any(|field| needed.iter().any(|one| field.starts_with(one)))
-    {
+    let mount = mounted_on(&mounts, &real);
+    if mount.is_some_and(|mount| mount.opt_fields.iter().any(propagates)) {
         return Ok(());
     }
+
+    let point = mount.map_or(&real, |mount| &mount.mount_point).display();
     Err(ExecError::new(format!(
         "{path} is on the mount {point} of node {}, which is private and propagates no mounts; make it shared \
          there (mount --make-rshared {point}) or use bind-propagation=rprivate",
@@ -259,18 +265,13 @@ fn check_propagation(path: &str, propagation: Propagation) -> Result<(), ExecErr
     )))
 }
 
-/// Returns the mount point that contains `path` and its optional fields, from the text of a mountinfo file
-/// (proc_pid_mountinfo(5)).
-fn mounted_on<'t>(table: &'t str, path: &Path) -> Option<(&'t str, Vec<&'t str>)> {
-    let lines = table.lines().filter_map(|line| {
-        let (fields, _) = line.split_once(" - ")?;
-        let mut fields = fields.split(' ').skip(4);
-        let point = fields.next()?;
-        let tags = fields.skip(1).collect();
-        path.starts_with(point).then_some((point, tags))
-    });
+/// Returns the mount that contains `path`.
+fn mounted_on<'m>(mounts: &'m [MountInfo], path: &Path) -> Option<&'m MountInfo> {
+    let above = mounts
+        .iter()
+        .filter(|mount| path.starts_with(&mount.mount_point));
     // Of two mounts on the same point, the later one is on top.
-    lines.max_by_key(|(point, _): &(&str, Vec<&str>)| point.len())
+    above.max_by_key(|mount| mount.mount_point.as_os_str().len())
 }
 
 #[cfg(test)]
@@ -284,10 +285,13 @@ mod tests {
 
     #[test]
     fn the_topmost_mount_counts() {
-        let on = |path: &str| mounted_on(TABLE, Path::new(path));
-        assert_eq!(on("/etc/x"), Some(("/", vec!["shared:1"])));
-        assert_eq!(on("/srv/x"), Some(("/srv", vec![])));
-        assert_eq!(on("/srvx"), Some(("/", vec!["shared:1"])));
+        let mounts = Vec::from_iter(
+            TABLE
+                .lines()
+                .map(|line| MountInfo::from_line(line).unwrap()),
+        );
+        let on = |path: &str| mounted_on(&mounts, Path::new(path)).unwrap().mnt_id;
+        assert_eq!(["/etc/x", "/srv/x", "/srvx"].map(on), [22, 24, 22]);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use skep_proto::image::Digest;
 use skep_proto::log::LogRetention;
 use skep_proto::spec::{ContainerSpec, profiles};
 
-use super::super::table::NAME;
+use super::super::request::NAME;
 use super::super::{ContainerRequest, ExecError};
 use super::mounts::Planned;
 use super::volumes::Acquired;

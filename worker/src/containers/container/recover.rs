@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use skep_proto::ids::TaskId;
 
 use super::{ContainerManager, chain, exit, files, off_runtime, wall};
-use crate::containers::table::NAME;
+use crate::containers::request::NAME;
 use crate::containers::{ExecError, Exit, RecoveredContainer, RecoveredStage};
 use skep_image::Source;
 use skep_runtime::runtime::{Anchor, Container, State};

@@ -134,7 +134,9 @@ async fn the_built_in_image_runs_and_leaves_nothing() {
     let exec = rig.exec();
     let task = hello(&["exit", "3"]);
     exec.pull(&task).await.unwrap();
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     assert!(exec.start(TASK).await.unwrap() > 0);
     assert_eq!(ended(&exec).await.code, Some(3));
     assert!(exec.store.in_use(&exec.origins.built_in));
@@ -150,7 +152,9 @@ async fn an_unstarted_container_can_be_killed() {
     let exec = rig.exec();
     let task = hello(&[]);
     exec.pull(&task).await.unwrap();
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     exec.kill(TASK).await.unwrap();
     assert_eq!(ended(&exec).await.code, Some(137));
     assert_eq!(exec.shared().counts().running, 0);
@@ -164,7 +168,9 @@ async fn a_container_that_counts_as_not_started_does_not_run() {
     let exec = rig.exec();
     let task = hello(&["sleep", "1000"]);
     exec.pull(&task).await.unwrap();
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     exec.start(TASK).await.unwrap();
     // Its supervisor says no, and the program runs: as after an answer that came too late.
     exec.start(TASK).await.unwrap_err();
@@ -206,7 +212,9 @@ async fn secrets_and_configs_are_in_memory_and_replaced_at_once() {
     container.secrets = vec![used(SecretId::new(1), "/run/secrets/key")];
     container.configs = vec![used(ConfigId::new(1), "/etc/deep/down/page")];
     exec.pull(&task).await.unwrap();
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     let files = |key: &str, page: &str| {
         vec![
             shown("/run/secrets/key", key, FileKind::Secret),
@@ -272,7 +280,9 @@ async fn a_server_is_recovered_and_stops_promptly() {
     let rig = Rig::new("again");
     let exec = rig.exec();
     let task = hello(&[]);
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     let pid = exec.start(TASK).await.unwrap();
     let started = wall(SystemTime::now());
     drop(exec);
@@ -299,7 +309,7 @@ async fn a_failed_create_leaves_nothing() {
     let exec = rig.exec();
     let netns = rig.directory.path().join("no-namespace");
     let refused = exec
-        .create_container(&hello(&[]), &netns)
+        .create_container(&hello(&[]), &netns, Vec::new())
         .await
         .unwrap_err()
         .to_string();
@@ -310,7 +320,7 @@ async fn a_failed_create_leaves_nothing() {
     container.image.name = "unresolved:1".to_owned();
     container.pull = skep_proto::spec::PullPolicy::Never;
     let refused = exec
-        .create_container(&unknown, &rig.netns())
+        .create_container(&unknown, &rig.netns(), Vec::new())
         .await
         .unwrap_err()
         .to_string();
@@ -358,13 +368,13 @@ async fn the_init_forwards_signals_and_the_exit_status() {
         task.spec.init = true;
         task
     };
-    exec.create_container(&with_init(&["exit", "3"]), &rig.netns())
+    exec.create_container(&with_init(&["exit", "3"]), &rig.netns(), Vec::new())
         .await
         .unwrap();
     exec.start(TASK).await.unwrap();
     assert_eq!(ended(&exec).await.code, Some(3));
     exec.remove(TASK).await.unwrap();
-    exec.create_container(&with_init(&[]), &rig.netns())
+    exec.create_container(&with_init(&[]), &rig.netns(), Vec::new())
         .await
         .unwrap();
     let pid = exec.start(TASK).await.unwrap();
@@ -402,7 +412,7 @@ async fn a_missing_mount_source_is_reported_with_the_node() {
     let turns = u32::try_from(MAX_CONCURRENT_CREATES).unwrap();
     let _others = exec.making.acquire_many(turns).await.unwrap();
     let netns = rig.netns();
-    let made = tokio::time::timeout(SOON, exec.create_container(&task, &netns)).await;
+    let made = tokio::time::timeout(SOON, exec.create_container(&task, &netns, Vec::new())).await;
     let error = made.unwrap().unwrap_err().to_string();
     assert!(
         error.contains("/no/such/source; create it on node"),
@@ -416,7 +426,9 @@ async fn a_cancelled_task_does_not_use_a_late_volume() {
     let rig = Rig::new("silent");
     let exec = rig.exec();
     let none = BTreeMap::new();
-    exec.volumes.create(Some("data1"), &none, &none).unwrap();
+    exec.volumes
+        .create(Some("data1"), None, &none, &none)
+        .unwrap();
     let record = rig.directory.path().join("volumes/data1/volume.json");
     let text = fs::read(&record).unwrap();
     // Who reads a pipe waits, as for a server that does not answer.
@@ -432,7 +444,7 @@ async fn a_cancelled_task_does_not_use_a_late_volume() {
         read_only: false,
     }];
     let netns = rig.netns();
-    let mut creating = Box::pin(exec.create_container(&task, &netns));
+    let mut creating = Box::pin(exec.create_container(&task, &netns, Vec::new()));
     let mut writer = fs::OpenOptions::new();
     writer.write(true).custom_flags(libc::O_NONBLOCK);
     let deadline = Instant::now() + SOON;

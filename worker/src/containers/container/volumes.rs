@@ -9,7 +9,7 @@ use super::super::{ContainerRequest, ExecError};
 use super::mounts::{self, Owner, Planned};
 use super::targets::{self, Target};
 use super::{ContainerManager, files, off_runtime};
-use crate::containers::table::NAME;
+use crate::containers::request::NAME;
 use crate::volumes::{AcquiredVolume, VolumeError, VolumeOrigin, VolumeRequest, Volumes};
 use skep_image::{Source, StoredImage};
 use skep_runtime::runtime::Container;

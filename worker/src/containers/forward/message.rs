@@ -6,6 +6,7 @@ use std::io::Read;
 use flate2::read::{GzEncoder, ZlibEncoder};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
+use rmp::encode::{self, ByteBuf};
 use serde_json::{Map, Value, json};
 use skep_proto::log::{Address, Collector, Compression, Format, SyslogFormat};
 use skep_runtime::logs::{Record, Stream};
@@ -19,6 +20,8 @@ const ERROR: u8 = 3;
 const GELF_DATAGRAM: usize = 1420;
 /// Magic number, message ID, position and count.
 const GELF_CHUNK_HEADER: usize = 12;
+/// Fluentd's MessagePack extension type for a time: seconds and nanoseconds, with 32 bits each.
+const EVENT_TIME: i8 = 0;
 
 /// Messages that are delivered together.
 #[derive(Default)]
@@ -271,29 +274,29 @@ impl Encoder {
                 ("partial_last", &last.to_string()),
             ]));
         }
-        let mut out = vec![0x94];
-        pack_text(&mut out, tag);
-        let seconds = u32::try_from(line.at.as_second())
-            .unwrap_or(u32::MAX)
-            .to_be_bytes();
-        match sub_second {
-            // The extension type 0, EventTime.
-            true => out.extend(
-                [
-                    &[0xd7, 0][..],
-                    &seconds,
-                    &line.at.subsec_nanosecond().to_be_bytes(),
-                ]
-                .concat(),
-            ),
-            false => out.extend([0xce].into_iter().chain(seconds)),
+        let seconds = u32::try_from(line.at.as_second()).unwrap_or(u32::MAX);
+        let options = ack.map(|id| texts([("chunk", id)])).unwrap_or_default();
+
+        let mut out = ByteBuf::new();
+        let Ok(_) = encode::write_array_len(&mut out, 4);
+        let Ok(()) = encode::write_str(&mut out, tag);
+        if sub_second {
+            let Ok(_) = encode::write_ext_meta(&mut out, 8, EVENT_TIME);
+            out.as_mut_vec().extend(seconds.to_be_bytes());
+            out.as_mut_vec()
+                .extend(line.at.subsec_nanosecond().to_be_bytes());
+        } else {
+            let Ok(()) = encode::write_u32(&mut out, seconds);
         }
-        pack_map(&mut out, &record);
-        pack_map(
-            &mut out,
-            &ack.map(|id| texts([("chunk", id)])).unwrap_or_default(),
-        );
-        out
+        for map in [record, options] {
+            let Ok(_) =
+                encode::write_map_len(&mut out, u32::try_from(map.len()).unwrap_or(u32::MAX));
+            for (name, value) in &map {
+                let Ok(()) = encode::write_str(&mut out, name);
+                let Ok(()) = encode::write_str(&mut out, value);
+            }
+        }
+        out.into_vec()
     }
 }
 
@@ -331,29 +334,4 @@ fn chunks(message: Vec<u8>) -> Vec<Vec<u8>> {
     let id: [u8; 8] = rand::random();
     let chunk = |(number, part)| [&[0x1e, 0x0f][..], &id, &[number, count], part].concat();
     (0..count).zip(parts).map(chunk).collect()
-}
-
-/// Writes the header of a string or map: `short` plus a length below `limit`, or else `long` and 32 bits.
-fn pack_length(out: &mut Vec<u8>, length: usize, (short, limit): (u8, u8), long: u8) {
-    match u8::try_from(length) {
-        Ok(length) if length < limit => out.push(short | length),
-        _ => out.extend(
-            [long]
-                .into_iter()
-                .chain(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes()),
-        ),
-    }
-}
-
-fn pack_text(out: &mut Vec<u8>, text: &str) {
-    pack_length(out, text.len(), (0xa0, 32), 0xdb);
-    out.extend_from_slice(text.as_bytes());
-}
-
-fn pack_map(out: &mut Vec<u8>, map: &BTreeMap<String, String>) {
-    pack_length(out, map.len(), (0x80, 16), 0xdf);
-    for (name, value) in map {
-        pack_text(out, name);
-        pack_text(out, value);
-    }
 }

@@ -14,7 +14,7 @@ use skep_proto::wire::blobs_client::BlobsClient;
 use skep_proto::wire::blobs_server::BlobsServer;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
+use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Endpoint, Server};
 
 use super::*;
@@ -74,15 +74,6 @@ struct Leader(Vec<wire::Holder>);
 
 #[tonic::async_trait]
 impl wire::dispatch_server::Dispatch for Leader {
-    type SessionStream = ReceiverStream<Result<wire::ManagerMessage, Status>>;
-
-    async fn session(
-        &self,
-        _: Request<tonic::Streaming<wire::WorkerMessage>>,
-    ) -> Result<Response<Self::SessionStream>, Status> {
-        Err(Status::unavailable("not asked for"))
-    }
-
     async fn holders(
         &self,
         _: Request<wire::HoldersRequest>,
@@ -92,20 +83,6 @@ impl wire::dispatch_server::Dispatch for Leader {
             holders,
             named: None,
         }))
-    }
-
-    async fn change_endpoint(
-        &self,
-        _: Request<wire::EndpointRequest>,
-    ) -> Result<Response<wire::EndpointAnswer>, Status> {
-        Err(Status::unimplemented("there is no overlay"))
-    }
-
-    async fn renew_leases(
-        &self,
-        _: Request<wire::LeasedTasks>,
-    ) -> Result<Response<wire::LeasedTasks>, Status> {
-        Err(Status::unimplemented("no task is fenced"))
     }
 
     async fn belongs(

@@ -5,6 +5,7 @@ use std::fmt::{self, Display};
 use std::time::Duration;
 
 use skep_proto::wire::{self, containers_server::Containers};
+use skep_runtime::procfs;
 use skep_runtime::runtime::Container;
 use tonic::{Request, Status};
 
@@ -35,7 +36,7 @@ impl StreamServer {
         let runs = self.containers.runs();
         let read = tokio::task::spawn_blocking(move || {
             let runs = BTreeMap::from_iter(runs.iter().map(|it| (it.id(), it)));
-            let (mut families, memory) = (Families::default(), stats::machine_memory());
+            let (mut families, memory) = (Families::default(), procfs::total_memory());
             let cores = std::thread::available_parallelism().map_or(1, usize::from);
             families.add("machine_cpu_cores", "", cores);
             families.add("machine_memory_bytes", "", memory);
@@ -118,22 +119,19 @@ impl Families {
         ] {
             self.add(name, &labels, value);
         }
-        for (interface, columns) in run.pid().into_iter().flat_map(stats::interfaces) {
-            let labels = format!("{labels},{}", label("interface", &interface));
-            for (direction, columns) in ["receive", "transmit"]
-                .iter()
-                .zip(columns.chunks(stats::SENT_COLUMN))
-            {
-                for (unit, value) in ["bytes", "packets", "errors", "packets_dropped"]
-                    .iter()
-                    .zip(columns)
-                {
-                    self.add(
-                        &format!("container_network_{direction}_{unit}_total"),
-                        &labels,
-                        value,
-                    );
-                }
+        for device in stats::interfaces(run) {
+            let labels = format!("{labels},{}", label("interface", &device.name));
+            for (name, value) in [
+                ("receive_bytes", device.recv_bytes),
+                ("receive_packets", device.recv_packets),
+                ("receive_errors", device.recv_errs),
+                ("receive_packets_dropped", device.recv_drop),
+                ("transmit_bytes", device.sent_bytes),
+                ("transmit_packets", device.sent_packets),
+                ("transmit_errors", device.sent_errs),
+                ("transmit_packets_dropped", device.sent_drop),
+            ] {
+                self.add(&format!("container_network_{name}_total"), &labels, value);
             }
         }
     }

@@ -33,20 +33,8 @@ fn read(container: &Container) -> wire::GetCountersResponse {
     let (cpu, memory) = (group.usage_details(), group.memory_counters());
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
 
-    let interfaces = container.pid().map(stats::interfaces).unwrap_or_default();
-    let sum = |column: usize| {
-        let values = interfaces
-            .values()
-            .filter_map(|columns| columns.get(column));
-        values.copied().fold(0, u64::saturating_add)
-    };
-    // The columns of each direction are bytes, packets, errors and drops.
-    let packets = |bytes: usize| wire::PacketCounters {
-        packets: sum(bytes + 1),
-        errors: sum(bytes + 2),
-        dropped: sum(bytes + 3),
-        ..Default::default()
-    };
+    let interfaces = stats::interfaces(container);
+    let total = |counter| stats::total(&interfaces, counter);
 
     wire::GetCountersResponse {
         cpu_user_ns: nanos(cpu.user),
@@ -58,8 +46,15 @@ fn read(container: &Container) -> wire::GetCountersResponse {
         memory_peak: memory.peak,
         memory_failures: memory.failures,
         memory_stat: memory.stat,
-        received: Some(packets(0)),
-        sent: Some(packets(stats::SENT_COLUMN)),
-        ..Default::default()
+        received: Some(wire::PacketCounters {
+            packets: total(|device| device.recv_packets),
+            errors: total(|device| device.recv_errs),
+            dropped: total(|device| device.recv_drop),
+        }),
+        sent: Some(wire::PacketCounters {
+            packets: total(|device| device.sent_packets),
+            errors: total(|device| device.sent_errs),
+            dropped: total(|device| device.sent_drop),
+        }),
     }
 }

@@ -150,7 +150,7 @@ fn mount(standalone: &Standalone, mount: &Mount) -> wire::ContainerMount {
     let mut shown = wire::ContainerMount {
         target: mount.target.clone(),
         read_only: mount.read_only,
-        ..v1::ContainerMount::default()
+        ..Default::default()
     };
     match &mount.source {
         MountSource::Bind {
@@ -187,7 +187,7 @@ fn networks(
             id: NetworkId::new(0).to_bytes(),
             name: used.network.clone(),
             aliases: used.aliases.clone(),
-            ..v1::ContainerNetwork::default()
+            ..Default::default()
         };
         let found = match used.overlay {
             true => standalone.on_overlay(entry.id, &used.network),
@@ -219,7 +219,7 @@ fn network(status: &Status) -> Option<wire::ContainerNetwork> {
     let mut shown = wire::ContainerNetwork {
         id: id.to_bytes(),
         name: name.to_owned(),
-        ..v1::ContainerNetwork::default()
+        ..Default::default()
     };
     if let Some(address) = status.address {
         shown.address = address.addr().to_string();

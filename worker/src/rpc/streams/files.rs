@@ -11,6 +11,7 @@ use skep_runtime::bundle::{IdMap, IdRange};
 use skep_runtime::runtime::Container;
 use tokio::sync::mpsc;
 use tokio_util::io::{StreamReader, SyncIoBridge};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::StandaloneService;
@@ -109,9 +110,6 @@ impl StandaloneService {
 
 #[tonic::async_trait]
 impl wire::container_files_server::ContainerFiles for StandaloneService {
-    type ReadPathStream = ResponseStream<wire::ArchiveChunk>;
-    type ListChangesStream = stream::BoxStream<'static, Result<wire::FileChanges, Status>>;
-
     async fn stat_path(
         &self,
         request: Request<wire::ContainerPath>,
@@ -133,7 +131,7 @@ impl wire::container_files_server::ContainerFiles for StandaloneService {
     async fn read_path(
         &self,
         request: Request<wire::ReadPathRequest>,
-    ) -> Result<Response<ResponseStream<wire::ArchiveChunk>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ArchiveChunk>>, Status> {
         let request = request.into_inner();
         let wire::ContainerPath { reference, path } = request.source.unwrap_or_default();
         let mounts = if request.without_mounts {
@@ -152,7 +150,7 @@ impl wire::container_files_server::ContainerFiles for StandaloneService {
                 drop(sender.send(Err(status)).await);
             }
         });
-        Ok(Response::new(ResponseStream::new(receiver)))
+        Ok(Response::new(Box::pin(ResponseStream::new(receiver))))
     }
 
     async fn write_path(
@@ -188,8 +186,7 @@ impl wire::container_files_server::ContainerFiles for StandaloneService {
     async fn list_changes(
         &self,
         request: Request<wire::InspectContainerRequest>,
-    ) -> Result<Response<stream::BoxStream<'static, Result<wire::FileChanges, Status>>>, Status>
-    {
+    ) -> Result<Response<BoxStream<wire::FileChanges>>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let found = container.changes().await?;
         let changes = found.into_iter().map(|(path, kind)| wire::FileChange {

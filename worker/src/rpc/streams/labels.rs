@@ -18,7 +18,7 @@ pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::containers::table::NAME;
+    use crate::containers::request::NAME;
 
     #[test]
     fn a_container_has_the_docker_labels() {

@@ -8,7 +8,8 @@ use skep_proto::wire;
 use skep_proto::wire::container_act_request::What;
 
 use super::details::{self, ContainerDetails, Sources};
-use crate::containers::table::{Containers, NAME};
+use crate::containers::request::NAME;
+use crate::containers::table::Containers;
 use skep_proto::error::with_causes;
 use skep_runtime::runtime::{Container, State};
 

@@ -8,6 +8,7 @@ use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::{Restart, StandaloneSpec};
 use skep_proto::wire;
 use tokio::sync::mpsc;
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
@@ -75,10 +76,6 @@ fn done(result: Result<(), Error>) -> Result<Response<wire::ExecNothing>, Status
 
 #[tonic::async_trait]
 impl wire::standalone_server::Standalone for StandaloneService {
-    type WaitStream = ResponseStream<wire::ExecExit>;
-    type AttachStream = ResponseStream<wire::ExecOutput>;
-    type EventsStream = ResponseStream<wire::ContainerEvent>;
-
     async fn create(
         &self,
         request: Request<wire::CreateContainerRequest>,
@@ -164,7 +161,7 @@ impl wire::standalone_server::Standalone for StandaloneService {
     async fn wait(
         &self,
         request: Request<wire::WaitContainerRequest>,
-    ) -> Result<Response<ResponseStream<wire::ExecExit>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ExecExit>>, Status> {
         let container = self.container(&request, &request.get_ref().reference)?;
         let reached = container.wait(request.get_ref().condition());
         let (sender, receiver) = mpsc::channel(1);
@@ -174,21 +171,23 @@ impl wire::standalone_server::Standalone for StandaloneService {
                 () = sender.closed() => {}
             }
         });
-        Ok(Response::new(ResponseStream::new(receiver)))
+        Ok(Response::new(Box::pin(ResponseStream::new(receiver))))
     }
 
     async fn attach(
         &self,
         request: Request<Streaming<wire::ExecInput>>,
-    ) -> Result<Response<ResponseStream<wire::ExecOutput>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ExecOutput>>, Status> {
         let access = access(&request);
         let mut input = request.into_inner();
         let start = exec::first(&mut input).await?;
         let container = self.0.handle(&start.reference, access)?;
-        Ok(Response::new(match container.attach_target().await? {
-            AttachTarget::Run(run) => attach::to_task(run, input).await?,
-            AttachTarget::Entry(entry) => attach::begin(entry, start, input).await?,
-        }))
+        Ok(Response::new(Box::pin(
+            match container.attach_target().await? {
+                AttachTarget::Run(run) => attach::to_task(run, input).await?,
+                AttachTarget::Entry(entry) => attach::begin(entry, start, input).await?,
+            },
+        )))
     }
 
     async fn commit(
@@ -201,14 +200,14 @@ impl wire::standalone_server::Standalone for StandaloneService {
         Ok(Response::new(wire::Image {
             digest: image.digest.0.to_vec(),
             size: image.size,
-            ..v1::Image::default()
+            ..Default::default()
         }))
     }
 
     async fn events(
         &self,
         request: Request<wire::ContainerEventsRequest>,
-    ) -> Result<Response<ResponseStream<wire::ContainerEvent>>, Status> {
+    ) -> Result<Response<BoxStream<wire::ContainerEvent>>, Status> {
         let with_tasks = engine_api::is_caller(&request);
         let request = request.into_inner();
         let (mut events, until) = (self.0.subscribe(request.since_ns), request.until_ns);
@@ -237,7 +236,7 @@ impl wire::standalone_server::Standalone for StandaloneService {
                 }
             }
         });
-        Ok(Response::new(ResponseStream::new(receiver)))
+        Ok(Response::new(Box::pin(ResponseStream::new(receiver))))
     }
 
     async fn record_event(

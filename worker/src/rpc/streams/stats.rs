@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use procfs_core::net::{DeviceStatus, InterfaceDeviceStatus};
 use skep_proto::wire;
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
@@ -11,6 +12,7 @@ use super::list;
 use super::lookup::Lookup;
 use super::response::ResponseStream;
 use skep_runtime::cgroup::Usage;
+use skep_runtime::procfs;
 use skep_runtime::runtime::Container;
 
 /// Interval between responses.
@@ -69,7 +71,7 @@ fn wanted(containers: &Lookup, references: &[String]) -> Vec<Container> {
 
 fn sample(containers: &[Container], last: CpuSamples) -> (wire::ContainerStatsAnswer, CpuSamples) {
     let (mut now, mut response) = (CpuSamples::new(), wire::ContainerStatsAnswer::default());
-    let machine = machine_memory();
+    let machine = procfs::total_memory();
     for container in containers {
         let usage = container.group().usage();
         let at = Instant::now();
@@ -92,7 +94,7 @@ fn figures(
     percent: f64,
     machine: u64,
 ) -> wire::ContainerStats {
-    let (received, sent) = container.pid().map_or((0, 0), network);
+    let interfaces = interfaces(container);
     wire::ContainerStats {
         id: container.id().to_owned(),
         name: list::name(container),
@@ -103,47 +105,27 @@ fn figures(
             .memory_limit
             .filter(|limit| *limit < machine)
             .unwrap_or(machine),
-        net_received: received,
-        net_sent: sent,
+        net_received: total(&interfaces, |device| device.recv_bytes),
+        net_sent: total(&interfaces, |device| device.sent_bytes),
         block_read: usage.block_read,
         block_written: usage.block_written,
         pids: usage.pids,
     }
 }
 
-/// Bytes that the interfaces of a container's network namespace have received and sent, without loopback.
-fn network(pid: i32) -> (u64, u64) {
-    let all = interfaces(pid);
-    let sum = |column: usize| {
-        all.values()
-            .map(|it| it[column])
-            .fold(0, u64::saturating_add)
+/// Returns the counters of the interfaces in a container's network namespace by name, without loopback.
+pub(super) fn interfaces(container: &Container) -> Vec<DeviceStatus> {
+    let read = |pid| procfs::read(format!("/proc/{pid}/net/dev")).ok();
+    let Some(InterfaceDeviceStatus(mut all)) = container.pid().and_then(read) else {
+        return Vec::new();
     };
-    (sum(0), sum(SENT_COLUMN))
+    all.remove("lo");
+    let mut all = Vec::from_iter(all.into_values());
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
 }
 
-/// The first column of `/proc/PID/net/dev` that is about sending.
-pub(super) const SENT_COLUMN: usize = 8;
-
-/// Returns the columns of `/proc/PID/net/dev` by interface, without loopback.
-pub(super) fn interfaces(pid: i32) -> BTreeMap<String, [u64; 2 * SENT_COLUMN]> {
-    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).unwrap_or_default();
-    let lines = text.lines().filter_map(|line| line.trim().split_once(':'));
-    let lines = lines
-        .filter(|(name, _)| *name != "lo")
-        .map(|(name, columns)| {
-            let mut numbers = columns.split_whitespace().map_while(|it| it.parse().ok());
-            (
-                name.to_owned(),
-                std::array::from_fn(|_| numbers.next().unwrap_or(0)),
-            )
-        });
-    lines.collect()
-}
-
-pub(super) fn machine_memory() -> u64 {
-    let text = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
-    let total = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
-    let kib = total.and_then(|rest| rest.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
-    kib.unwrap_or(0).saturating_mul(1024)
+/// Adds up a counter of all interfaces.
+pub(super) fn total(interfaces: &[DeviceStatus], counter: fn(&DeviceStatus) -> u64) -> u64 {
+    interfaces.iter().map(counter).fold(0, u64::saturating_add)
 }

@@ -32,7 +32,6 @@ impl TransferServer {
         let message = wire::ListBlocksRequest {
             id: request.id,
             name: request.name.clone(),
-            ..Default::default()
         };
         let listed = async {
             let mut stream = client.list_blocks(message).await?.into_inner();
@@ -48,8 +47,8 @@ impl TransferServer {
             Ok(sent)
         };
         listed.await.or_else(|status: Status| match status.code() {
-            // An earlier release, or a copy that cannot be read. A full transfer replaces every file.
-            Code::Unimplemented | Code::FailedPrecondition => Ok(Sent::default()),
+            // The copy cannot be read. A full transfer replaces every file.
+            Code::FailedPrecondition => Ok(Sent::default()),
             _ => Err(status),
         })
     }

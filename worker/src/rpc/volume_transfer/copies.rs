@@ -73,10 +73,7 @@ impl NodeVolumes for TransferServer {
         let renamed = self
             .change(move |it| it.rename_copy(&message.name, &message.new_name))
             .await?;
-        Ok(Response::new(wire::SetCopyAsideResponse {
-            renamed,
-            ..Default::default()
-        }))
+        Ok(Response::new(wire::SetCopyAsideResponse { renamed }))
     }
 
     async fn reopen_copy(
@@ -130,7 +127,6 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<wire::Cop
             slot: it.slot,
             index: it.index,
             running: running.map(WireId::to_bytes),
-            ..Default::default()
         });
     Some(wire::CopyDetails {
         name,
@@ -144,6 +140,5 @@ fn details(volumes: &Volumes, name: String, with_uses: bool) -> Option<wire::Cop
         uses: uses.collect(),
         outdated_at: details.outdated_at,
         former_node: details.former_node.map(WireId::to_bytes),
-        ..Default::default()
     })
 }

@@ -210,7 +210,7 @@ impl StandaloneRunner {
         self: &Arc<Self>,
         task: &TaskContainer,
     ) -> Result<Arc<Entry>, Error> {
-        let old = task.entry_to_change().await?;
+        let old = task.entry().await?;
         let _turn = old.live_turn().await?;
         if let Some(new) = self.taken_over(task.id) {
             return Ok(new);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use futures_util::FutureExt;
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
-use skep_proto::level::ClusterFeature;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
 use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
@@ -81,19 +80,6 @@ impl TaskContainer {
         Ok(entry)
     }
 
-    pub(crate) async fn entry_to_change(&self) -> Result<Arc<Entry>, Error> {
-        let level = self.sources.info.borrow().feature_level;
-        if level == 0 {
-            return Err(self.conflict(
-                "belongs to a task, and this node has not reached a manager yet; try again later",
-            ));
-        }
-        ClusterFeature::TaskOverrides
-            .require(level)
-            .map_err(Error::Conflict)?;
-        self.entry().await
-    }
-
     /// Whether it has exited, and so has left this network of its service already.
     pub(crate) fn has_left(&self, reference: &str) -> bool {
         let Some(assigned) = self.assigned().ok().filter(|_| self.run.ended().is_some()) else {
@@ -131,7 +117,7 @@ impl TaskContainer {
         } else if is_default_bridge(reference) || !used.links.is_empty() {
             "belongs to a task, which cannot use the default bridge or links; use another bridge, and aliases"
         } else {
-            return self.entry_to_change().await;
+            return self.entry().await;
         };
         Err(self.conflict(reason))
     }

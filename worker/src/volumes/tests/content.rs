@@ -93,7 +93,7 @@ fn a_prune_keeps_each_copy_that_may_have_writes_of_its_own() {
     let rig = Rig::new();
     let volumes = rig.volumes();
     volumes
-        .create(Some("rows"), &BTreeMap::new(), &BTreeMap::new())
+        .create(Some("rows"), None, &BTreeMap::new(), &BTreeMap::new())
         .unwrap();
     let is_kept = |record: Option<(CopyStatus, bool)>| {
         let copy = record.map(|(status, fallback)| wire::VolumeCopy {
@@ -127,7 +127,7 @@ fn a_prune_without_a_leader_keeps_a_moved_copy_on_which_no_task_has_started() {
     let rig = Rig::new();
     let volumes = rig.volumes();
     volumes
-        .create(Some("rows"), &BTreeMap::new(), &BTreeMap::new())
+        .create(Some("rows"), None, &BTreeMap::new(), &BTreeMap::new())
         .unwrap();
     let party = MovePeer {
         id: 1,

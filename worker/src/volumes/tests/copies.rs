@@ -8,7 +8,9 @@ const COPY: u64 = 5;
 /// A volume as a daemon leaves it that is killed while it fills it.
 fn cut_off(rig: &Rig) -> PathBuf {
     let none = BTreeMap::new();
-    rig.volumes().create(Some("data1"), &none, &none).unwrap();
+    rig.volumes()
+        .create(Some("data1"), None, &none, &none)
+        .unwrap();
     let place = rig.volumes().place("data1");
     let mut record = place.read().unwrap();
     (record.filling, record.copy) = (true, COPY);

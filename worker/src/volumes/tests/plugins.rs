@@ -175,11 +175,12 @@ fn a_damaged_record_is_not_replaced_by_a_local_one() {
     let mock = Mock::new();
     let volumes = mock.daemon();
     let none = BTreeMap::new();
-    let labels = [(volume_plugin::DRIVER_LABEL.to_owned(), "mock".to_owned())].into();
-    volumes.create(Some("rows"), &none, &labels).unwrap();
+    volumes
+        .create(Some("rows"), Some("mock"), &none, &none)
+        .unwrap();
     fs::write(volumes.place("rows").root.join("volume.json"), "").unwrap();
 
-    volumes.create(Some("rows"), &none, &none).unwrap();
+    volumes.create(Some("rows"), None, &none, &none).unwrap();
     assert!(volumes.plugin_name("rows").is_some());
 }
 
@@ -234,13 +235,7 @@ fn a_listed_volume_is_used_by_name_and_an_anonymous_one_is_removed() {
     let mock = Mock::new();
     mock.state().volumes.insert("rows".to_owned());
     let volumes = mock.daemon();
-    assert!(
-        volumes
-            .inspect("rows")
-            .unwrap()
-            .labels
-            .contains_key(volume_plugin::DRIVER_LABEL)
-    );
+    assert_eq!(volumes.inspect("rows").unwrap().driver, "mock");
     assert_eq!(volumes.names().unwrap(), ["rows"]);
     assert!(volumes.copy_details("rows").unwrap().plugin.is_some());
     mock.acquire(&volumes, TASK, &named("rows")).unwrap();

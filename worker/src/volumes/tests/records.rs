@@ -58,7 +58,7 @@ fn a_mounted_volume_with_a_damaged_record_is_refused_until_it_is_repaired() {
         let rig = Rig::new();
         let create = || {
             rig.volumes()
-                .create(Some("memory"), &memory, &BTreeMap::new())
+                .create(Some("memory"), None, &memory, &BTreeMap::new())
         };
         damage(&create().unwrap().path.with_file_name("volume.json"));
         let refused = rig.acquire(TASK, &named("memory")).unwrap_err().to_string();

@@ -39,7 +39,7 @@ impl Rig {
     fn create(&self, name: &str) {
         let labels = [("team".into(), "a".into())].into();
         self.volumes
-            .create(Some(name), &BTreeMap::new(), &labels)
+            .create(Some(name), None, &BTreeMap::new(), &labels)
             .unwrap();
     }
 
@@ -259,7 +259,7 @@ fn a_volume_that_is_used_or_not_empty_is_not_restored() {
     assert!(rig.refusal("../x", &*archive).contains("../x"));
     let options = [("type", "tmpfs"), ("device", "tmpfs")].map(|(k, v)| (k.into(), v.into()));
     rig.volumes
-        .create(Some("share"), &options.into(), &BTreeMap::new())
+        .create(Some("share"), None, &options.into(), &BTreeMap::new())
         .unwrap();
     assert!(rig.refusal("share", &*archive).contains("driver options"));
     assert!(rig.volumes.back_up("share", &mut Vec::new()).is_err());

@@ -11,6 +11,7 @@ use rustix::io::Errno;
 use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::wire;
 
+use super::hashes::hash;
 use super::read::{self, ENTRY_COST};
 use super::write::ZERO_PAGE;
 use super::{BLOCK, interrupted};
@@ -68,7 +69,6 @@ impl Lister<'_> {
         (self.emit)(wire::ListBlocksResponse {
             blocks: std::mem::take(&mut self.blocks),
             done: self.done,
-            ..Default::default()
         })
     }
 
@@ -86,7 +86,7 @@ impl Lister<'_> {
         let (path, handle, about) = (&node.path, &node.handle, &node.about);
         let mut options = File::options();
         let file = options.read(true).write(true).open(by_descriptor(handle))?;
-        let path_hash = read::hash(path.as_os_str().as_bytes()).to_be_bytes();
+        let path_hash = hash(path.as_os_str().as_bytes()).to_be_bytes();
         let (page_size, mut offset, mut data_end) = (ZERO_PAGE.len() as u64, 0, 0);
         while let Some(block) = read::next_block(&file, &mut offset, about.len())? {
             for (number, page) in (0u64..).zip(block.bytes.chunks(ZERO_PAGE.len())) {
@@ -100,8 +100,7 @@ impl Lister<'_> {
                 self.blocks.push(wire::BlockHash {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
-                    content_hash: read::hash(&block.bytes).to_be_bytes().to_vec(),
-                    ..Default::default()
+                    content_hash: hash(&block.bytes).to_be_bytes().to_vec(),
                 });
             }
             self.advance(BLOCK.min(about.len()))?;

@@ -23,6 +23,14 @@ const TICK: Duration = Duration::from_millis(10);
 /// To read a larger file again takes longer than to wait for the next tick.
 const LARGE_FILE: u64 = 4 << 20;
 
+pub(super) fn hash(bytes: &[u8]) -> u128 {
+    shorten(&aws_lc_rs::digest::digest(&SHA256, bytes))
+}
+
+pub(super) fn shorten(digest: &Digest) -> u128 {
+    u128::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
+}
+
 /// A hash of a file's inode, size and times.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct Stamp(u128);
@@ -55,9 +63,7 @@ impl Stamp {
             about.ctime_nsec(),
         ]
         .map(i64::to_be_bytes);
-        Self(super::read::hash(
-            &[identity.concat(), times.concat()].concat(),
-        ))
+        Self(hash(&[identity.concat(), times.concat()].concat()))
     }
 }
 

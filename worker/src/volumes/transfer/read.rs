@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aws_lc_rs::digest::{Context, Digest, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
@@ -18,7 +18,7 @@ use skep_proto::wire;
 use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
-use super::hashes::{self, FileHasher, FileHashes, Stamp};
+use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, shorten};
 use super::{BLOCK, Verification, interrupted, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
@@ -75,14 +75,6 @@ impl Sent {
             (file.stamp, file.attributes) = (None, None);
         }
     }
-}
-
-pub(super) fn hash(bytes: &[u8]) -> u128 {
-    shorten(&aws_lc_rs::digest::digest(&SHA256, bytes))
-}
-
-fn shorten(digest: &Digest) -> u128 {
-    u128::from_be_bytes(digest.as_ref().first_chunk().copied().unwrap_or_default())
 }
 
 /// Returns the record of a volume, if it may be sent.

@@ -67,6 +67,7 @@ impl Rig {
         source
             .create(
                 Some("rows"),
+                None,
                 &BTreeMap::new(),
                 &[("team".into(), "a".into())].into(),
             )

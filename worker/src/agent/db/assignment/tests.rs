@@ -25,10 +25,9 @@ fn with_tasks(count: u32) -> Assignment {
     assignment
 }
 
-async fn open(level: u32, tasks: u32) -> (tempfile::TempDir, Db) {
+async fn open(tasks: u32) -> (tempfile::TempDir, Db) {
     let directory = tempfile::tempdir().unwrap();
     let db = Db::open(directory.path()).unwrap();
-    db.set_level(level);
     db.keep_assignment(&with_tasks(tasks)).await.unwrap();
     (directory, db)
 }
@@ -52,8 +51,8 @@ async fn written() -> u64 {
 
 #[test]
 fn one_more_task_writes_as_much_beside_2000_as_beside_200() {
-    let cost = async |level, tasks| {
-        let (_directory, db) = open(level, tasks).await;
+    let cost = async |tasks| {
+        let (_directory, db) = open(tasks).await;
         let before = written().await;
         for count in tasks..tasks + 4 {
             change(&db, count, with_tasks(count + 1)).await;
@@ -65,14 +64,14 @@ fn one_more_task_writes_as_much_beside_2000_as_beside_200() {
         .max_blocking_threads(1)
         .thread_keep_alive(std::time::Duration::from_secs(3600));
     runtime.build().unwrap().block_on(async {
-        let (few, many, whole) = (cost(7, 200).await, cost(7, 2000).await, cost(6, 2000).await);
-        assert!(many < 2 * few && 4 * many < whole, "{few}, {many}, {whole}");
+        let (few, many) = (cost(200).await, cost(2000).await);
+        assert!(many < 2 * few, "{few}, {many}");
     });
 }
 
 #[tokio::test]
 async fn the_journal_is_compacted_and_survives_a_restart() {
-    let (directory, db) = open(7, 4).await;
+    let (directory, db) = open(4).await;
     for count in 4..20 {
         let records = change(&db, count, with_tasks(count + 1)).await;
         assert!(records.concat().len() <= 2 * records[0].len());
@@ -87,35 +86,27 @@ async fn the_journal_is_compacted_and_survives_a_restart() {
 
 #[tokio::test]
 async fn a_write_whose_caller_has_gone_is_no_base_for_the_next() {
-    let (_directory, db) = open(7, 20).await;
+    let (_directory, db) = open(20).await;
     db.keep_assignment(&with_tasks(30)).now_or_never();
     change(&db, 20, with_tasks(21)).await;
     assert_eq!(db.assignment().unwrap(), Some(with_tasks(21)));
 }
 
 #[tokio::test]
-async fn an_older_release_finds_the_last_assignment_or_none() {
-    let record = |count| encode(&wire::Assignment::from(&with_tasks(count)));
-    let (_directory, db) = open(6, 20).await;
-    for (level, count) in [(6, 21), (7, 22), (7, 23), (6, 24), (7, 25)] {
-        db.set_level(level);
-        change(&db, count - 1, with_tasks(count)).await;
-        assert_eq!(
-            db.get(ASSIGNMENT).unwrap(),
-            (level == 6).then(|| record(count))
-        );
-    }
-    db.put(ASSIGNMENT, record(3)).await.unwrap();
-    assert_eq!(
-        db.assignment().unwrap(),
-        Some(with_tasks(3)),
-        "as that release wrote it"
-    );
+async fn a_single_record_is_newer_than_the_journal_until_the_next_write() {
+    let (_directory, db) = open(20).await;
+    let record = encode(&wire::Assignment::from(&with_tasks(3)));
+    db.put(ASSIGNMENT, record).await.unwrap();
+    assert_eq!(db.assignment().unwrap(), Some(with_tasks(3)));
+
+    change(&db, 3, with_tasks(4)).await;
+    assert_eq!(db.get(ASSIGNMENT).unwrap(), None);
+    assert_eq!(db.assignment().unwrap(), Some(with_tasks(4)));
 }
 
 #[tokio::test]
 async fn a_difference_is_stored_without_credentials() {
-    let (_directory, db) = open(7, 20).await;
+    let (_directory, db) = open(20).await;
     let mut next = with_tasks(21);
     let auth = RegistryAuth {
         identity_token: "token".to_owned(),

@@ -14,7 +14,9 @@ async fn a_silent_session_moves_to_a_manager_that_reaches_the_leader() {
         ..Default::default()
     };
     silent.send(ToWorker::Managers(joined)).await;
-    silent.send(ToWorker::BeatAck(wire::BeatAck {})).await;
+    silent
+        .send(ToWorker::BeatAck(wire::BeatAck::default()))
+        .await;
     // The session stays open, but the manager takes no other.
     one.sessions.close();
     two.greet(&managers).await;
@@ -26,7 +28,9 @@ async fn a_silent_session_is_reopened_if_its_manager_responds_on_a_new_connectio
     let managers = [manager.address];
     let _stop = start(&node, &managers);
     let (silent, _) = manager.greet(&managers).await;
-    silent.send(ToWorker::BeatAck(wire::BeatAck {})).await;
+    silent
+        .send(ToWorker::BeatAck(wire::BeatAck::default()))
+        .await;
     let (_session, hello) = manager.greet(&managers).await;
     assert_eq!(hello.version, VERSION);
 }

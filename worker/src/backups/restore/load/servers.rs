@@ -3,11 +3,12 @@
 //! An ordinary stop would not do. Its grace period is too short after a large load, and a shell does not pass the signal on.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::time::Duration;
 
+use procfs_core::process::Status;
 use rustix::process::{Pid, Signal, kill_process};
 use skep_proto::unit::duration_text;
+use skep_runtime::procfs;
 use skep_runtime::runtime::Container;
 use tokio::time::{sleep, timeout};
 
@@ -26,22 +27,14 @@ struct Process {
 }
 
 impl Process {
-    /// Parses `/proc/PID/status`.
-    fn parse(status: &str, signal: i32) -> Option<Self> {
-        let field = |name: &str| {
-            status
-                .lines()
-                .find_map(|line| line.strip_prefix(name))
-                .map(str::trim)
-        };
+    fn new(status: &Status, signal: i32) -> Option<Self> {
         let bit = 1_u64.checked_shl(u32::try_from(signal - 1).ok()?)?;
-        let has_signal = |name: &str| Some(u64::from_str_radix(field(name)?, 16).ok()? & bit != 0);
 
         // Some servers block it, and have a thread that waits for it.
-        let awaits = has_signal("SigBlk:")? && field("Threads:")? != "1";
+        let awaits = status.sigblk & bit != 0 && status.threads > 1;
         Some(Self {
-            parent: field("PPid:")?.parse().ok()?,
-            handles_stop: awaits || has_signal("SigCgt:")?,
+            parent: status.ppid,
+            handles_stop: awaits || status.sigcgt & bit != 0,
         })
     }
 }
@@ -66,11 +59,8 @@ fn servers(processes: &BTreeMap<i32, Process>) -> Vec<i32> {
 
 fn find_servers(container: &Container) -> Vec<i32> {
     let read = |pid: i32| {
-        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
-        Some((
-            pid,
-            Process::parse(&String::from_utf8_lossy(&status), container.stop_signal())?,
-        ))
+        let process = Process::new(&procfs::status(pid)?, container.stop_signal())?;
+        Some((pid, process))
     };
     servers(
         &container
@@ -147,16 +137,16 @@ mod tests {
     #[test]
     fn only_the_topmost_processes_that_handle_the_signal_are_stopped() {
         let table = [
-            (1, 0, 1, "4000", "2"),
-            (2, 1, 1, "0", "4002"),
-            (3, 2, 1, "0", "4000"),
-            (4, 1, 9, "4000", "0"),
+            (1, 0, 1, 0x4000, 0x2),
+            (2, 1, 1, 0x0, 0x4002),
+            (3, 2, 1, 0x0, 0x4000),
+            (4, 1, 9, 0x4000, 0x0),
         ];
         let processes = table.map(|(pid, parent, threads, blocked, caught)| {
-            let status = format!(
-                "PPid:\t{parent}\nThreads:\t{threads}\nSigBlk:\t{blocked}\nSigCgt:\t{caught}\n"
-            );
-            (pid, Process::parse(&status, 15).unwrap())
+            let mut status: Status = procfs::read("/proc/self/status").unwrap();
+            (status.ppid, status.threads) = (parent, threads);
+            (status.sigblk, status.sigcgt) = (blocked, caught);
+            (pid, Process::new(&status, 15).unwrap())
         });
         assert_eq!(servers(&processes.into()), [2, 4]);
     }

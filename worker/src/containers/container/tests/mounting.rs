@@ -43,7 +43,9 @@ pub(super) async fn run(
     exec: &ContainerManager<Peers>,
     task: &ContainerRequest,
 ) -> PathBuf {
-    exec.create_container(task, &rig.netns()).await.unwrap();
+    exec.create_container(task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     PathBuf::from(format!("/proc/{}/root", exec.start(task.id).await.unwrap()))
 }
 
@@ -220,7 +222,9 @@ async fn the_init_passes_on_a_real_time_signal_and_reports_death_by_it() {
     let exec = rig.exec();
     let mut task = hello(&[]);
     task.spec.init = true;
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     let pid = exec.start(TASK).await.unwrap();
     let deadline = Instant::now() + SOON;
     while !takes_sigterm(pid) {

@@ -121,7 +121,9 @@ async fn an_unstarted_container_releases_its_mounts() {
     let rig = Rig::new("unstarted");
     let exec = rig.exec();
     let task = with(vec![volume(Some("rows"), "/rows")]);
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     make_old(&rig);
     let (exec, found) = restart(&rig, exec).await;
     assert!(found.is_empty() && exec.volumes.users().unwrap().is_empty());
@@ -132,7 +134,9 @@ async fn an_unstarted_container_releases_its_mounts() {
 async fn an_unstarted_container_is_created_again() {
     let rig = Rig::new("unattached");
     let (exec, task) = (rig.exec(), hello(&[]));
-    exec.create_container(&task, &rig.netns()).await.unwrap();
+    exec.create_container(&task, &rig.netns(), Vec::new())
+        .await
+        .unwrap();
     let (exec, found) = restart(&rig, exec).await;
     assert!(found.is_empty());
     run(&rig, &exec, &task).await;

@@ -193,7 +193,7 @@ fn describe(root: &Path, copier: &Copier) -> Vec<String> {
         }));
         let content = about
             .is_file()
-            .then(|| read::hash(&fs::read(&path).unwrap()));
+            .then(|| hashes::hash(&fs::read(&path).unwrap()));
         let has_holes = about.len() == SPARSE && about.blocks() < 1000;
         let exact = copier.is_exact.then_some((about.mtime_nsec(), has_holes));
         let first = first_names.entry(about.ino()).or_insert(name.to_owned());

@@ -36,7 +36,6 @@ impl Rig {
             left_by,
             same_volume: self.source.copy_details("rows").unwrap().last_move == Some(left_by),
             new_name: "rows.outdated-7".to_owned(),
-            ..Default::default()
         }
     }
 
@@ -53,7 +52,6 @@ impl Rig {
         let request = wire::ListBlocksRequest {
             id: self.party.id,
             name: "rows".to_owned(),
-            ..Default::default()
         };
         self.sent = Sent::default();
         let mut emit = |response: wire::ListBlocksResponse| {
