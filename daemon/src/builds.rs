@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::config::Config;
+use super::config::Settings;
 use super::node::{Node, Pull};
 use super::registry_errors::Wording;
 
@@ -31,7 +31,7 @@ use super::registry_errors::Wording;
 const QUEUE_CAPACITY: usize = 16;
 
 /// Returns the builder's directories. They are its own, so that the agent never finds a build container.
-pub fn paths(config: &Config) -> BuilderPaths {
+pub fn paths(config: &Settings) -> BuilderPaths {
     BuilderPaths {
         data: config.data_root.join("build"),
         volatile: config.exec_root.join("build"),

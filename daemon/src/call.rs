@@ -1,6 +1,6 @@
 //! Calls that the daemon makes to the cluster on behalf of a user.
 
-use tonic::{Code, Response, Status};
+use tonic::{Response, Status};
 
 /// Repeats an idempotent call while the cluster has no leader.
 ///
@@ -12,10 +12,5 @@ where
     Fut: Future<Output = Result<Response<T>, Status>>,
 {
     let response = skep_proto::channel::retry(call).await;
-    response.map_err(|status| match (status.code(), status.message()) {
-        (Code::Unimplemented, "") => anyhow::anyhow!(
-            "the manager runs an older release that does not support this; upgrade the managers first"
-        ),
-        (_, message) => anyhow::anyhow!("{message}"),
-    })
+    response.map_err(|status| anyhow::anyhow!("{}", status.message()))
 }

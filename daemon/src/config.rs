@@ -27,24 +27,9 @@ pub(crate) const DEFAULT_DATA_ROOT: &str = "/var/lib/skep";
 /// The parent cgroup of all containers.
 pub(crate) const CGROUP: &str = "skep";
 
-/// [`Config`], which is released and cannot grow, and the newer settings.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
-    /// The released settings.
-    pub config: Config,
-    /// The Docker Engine API's TCP listener.
-    pub engine_api: EngineApiArgs,
-    /// The name or ID of the group that may use the sockets. Empty is none, and `None` is [`DEFAULT_GROUP`].
-    pub group: Option<String>,
-    /// The name of the credential helper of each registry.
-    pub(crate) credential_helpers: BTreeMap<String, String>,
-    /// What containers must leave to the machine.
-    pub(crate) guard: GuardSettings,
-}
-
 /// The daemon's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Config {
+pub struct Settings {
     /// The root directory of persistent state.
     pub data_root: PathBuf,
     /// The root directory of runtime state, which need not survive a reboot.
@@ -70,7 +55,15 @@ pub struct Config {
     /// The log file; `None` is standard error.
     pub log_file: Option<PathBuf>,
     /// Registry mirrors and TLS settings.
-    pub registries: RegistrySettings,
+    pub(crate) registries: RegistrySettings,
+    /// The name of the credential helper of each registry.
+    pub(crate) credential_helpers: BTreeMap<String, String>,
+    /// The Docker Engine API's TCP listener.
+    pub engine_api: EngineApiArgs,
+    /// The name or ID of the group that may use the sockets. Empty is none, and `None` is [`DEFAULT_GROUP`].
+    pub group: Option<String>,
+    /// What containers must leave to the machine.
+    pub(crate) guard: GuardSettings,
 }
 
 /// The configuration file. Unknown keys are rejected.
@@ -124,75 +117,10 @@ impl Default for Mirrors {
 ///
 /// # Errors
 /// Fails with the invalid file or option.
-pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
-    Ok(read_settings(args, EngineApiArgs::default(), host)?.config)
-}
-
-/// Like [`read`], for all settings.
-///
-/// # Errors
-/// As for [`read`].
-pub fn read_settings(
-    args: DaemonArgs,
-    mut engine_api: EngineApiArgs,
-    host: Option<&str>,
-) -> anyhow::Result<Settings> {
+pub fn read(mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings> {
     let mut file = read_file(args.config.as_deref())?;
-    engine_api.engine_api_addr = engine_api.engine_api_addr.or(file.engine_api_addr);
-    engine_api
-        .engine_api_name
-        .append(&mut file.engine_api_names);
-    for name in &engine_api.engine_api_name {
-        if !is_host_name(name) && name.parse::<IpAddr>().is_err() {
-            bail!("engine-api-name {name:?}: expected a host name or an address, without a port");
-        }
-    }
-    let group = file.group.take();
-    let credential_helpers = std::mem::take(&mut file.credential_helpers);
+    let engine_api = merge_engine_api(&mut file, std::mem::take(&mut args.engine_api))?;
     let guard = guard(&file)?;
-    let config = merge(file, args, host)?;
-    Ok(Settings {
-        config,
-        engine_api,
-        group,
-        credential_helpers,
-        guard,
-    })
-}
-
-fn guard(file: &File) -> anyhow::Result<GuardSettings> {
-    let machine = rustix::system::sysinfo();
-    let total = machine.totalram * u64::from(machine.mem_unit);
-    let bytes = |key: &'static str, text: &Option<String>| {
-        let text = text.as_deref().filter(|text| *text != "auto");
-        let bytes = text
-            .map(unit::bytes)
-            .transpose()
-            .map_err(anyhow::Error::msg)
-            .context(key)?;
-        if bytes >= Some(total) {
-            bail!(
-                "{key}: expected less than this machine's {} MiB",
-                total >> 20
-            );
-        }
-        Ok(bytes)
-    };
-
-    let mut settings = GuardSettings::default();
-    settings.reserved_memory = bytes("system-reserved-memory", &file.system_reserved_memory)?;
-    settings.eviction_threshold =
-        bytes("memory-eviction-threshold", &file.memory_eviction_threshold)?;
-    settings.reserved_pids = file.system_reserved_pids;
-    Ok(settings)
-}
-
-/// Returns whether a certificate can hold `name` as a DNS name.
-pub(crate) fn is_host_name(name: &str) -> bool {
-    tokio_rustls::rustls::pki_types::DnsName::try_from(name).is_ok() && !name.ends_with('.')
-}
-
-fn merge(mut file: File, args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Config> {
     let registries = registries(&mut file, &args)?;
     let mut labels = file.labels;
     for text in &args.label {
@@ -227,7 +155,7 @@ fn merge(mut file: File, args: DaemonArgs, host: Option<&str>) -> anyhow::Result
     if !["error", "warn", "info", "debug", "trace"].contains(&level) {
         bail!("--log-level {log_level}: expected error, warn, info, debug or trace");
     }
-    Ok(Config {
+    Ok(Settings {
         data_root: absolute(
             "--data-root",
             args.data_root
@@ -248,7 +176,54 @@ fn merge(mut file: File, args: DaemonArgs, host: Option<&str>) -> anyhow::Result
         log_level,
         log_file: args.log_file.or(file.log_file),
         registries,
+        credential_helpers: file.credential_helpers,
+        engine_api,
+        group: file.group,
+        guard,
     })
+}
+
+/// Returns the settings of the TCP listener; names in flags add to those in the file.
+fn merge_engine_api(file: &mut File, mut args: EngineApiArgs) -> anyhow::Result<EngineApiArgs> {
+    args.engine_api_addr = args.engine_api_addr.or(file.engine_api_addr);
+    args.engine_api_name.append(&mut file.engine_api_names);
+    for name in &args.engine_api_name {
+        if !is_host_name(name) && name.parse::<IpAddr>().is_err() {
+            bail!("engine-api-name {name:?}: expected a host name or an address, without a port");
+        }
+    }
+    Ok(args)
+}
+
+fn guard(file: &File) -> anyhow::Result<GuardSettings> {
+    let machine = rustix::system::sysinfo();
+    let total = machine.totalram * u64::from(machine.mem_unit);
+    let bytes = |key: &'static str, text: &Option<String>| {
+        let text = text.as_deref().filter(|text| *text != "auto");
+        let bytes = text
+            .map(unit::bytes)
+            .transpose()
+            .map_err(anyhow::Error::msg)
+            .context(key)?;
+        if bytes >= Some(total) {
+            bail!(
+                "{key}: expected less than this machine's {} MiB",
+                total >> 20
+            );
+        }
+        Ok(bytes)
+    };
+
+    Ok(GuardSettings {
+        reserved_memory: bytes("system-reserved-memory", &file.system_reserved_memory)?,
+        eviction_threshold: bytes("memory-eviction-threshold", &file.memory_eviction_threshold)?,
+        reserved_pids: file.system_reserved_pids,
+    })
+}
+
+/// Returns whether a certificate can hold `name` as a DNS name.
+pub(crate) fn is_host_name(name: &str) -> bool {
+    tokio_rustls::rustls::pki_types::DnsName::try_from(name).is_ok() && !name.ends_with('.')
 }
 
 fn remap(given: Option<String>) -> anyhow::Result<UserRemap> {

@@ -136,7 +136,7 @@ fn the_election_timeout_is_configurable() {
 fn the_tcp_listener_is_off_unless_it_has_an_address() {
     let read = |text| {
         let (_dir, args) = with_file(text);
-        read_settings(args, EngineApiArgs::default(), None).map(|it| it.engine_api)
+        super::read(args, None).map(|it| it.engine_api)
     };
     assert_eq!(read("").unwrap().engine_api_addr, None);
     let set = read("engine-api-addr = '[::]:2376'\nengine-api-names = ['m.lan', '::1']").unwrap();
@@ -156,7 +156,7 @@ fn the_reserved_memory_must_leave_some_to_containers() {
         ("much", None),
     ] {
         let (_dir, args) = with_file(&format!("system-reserved-memory = \"{text}\""));
-        let settings = read_settings(args, EngineApiArgs::default(), None);
+        let settings = read(args, None);
         assert_eq!(
             settings.ok().map(|settings| settings.guard.reserved_memory),
             expected,

@@ -19,7 +19,7 @@ use tonic::Extensions;
 use tonic::service::Routes;
 
 use crate::caller::Caller;
-use crate::config::{Config, EngineApiArgs};
+use crate::config::{EngineApiArgs, Settings};
 use crate::listener::{ACCEPT_RETRY, bind_freely};
 use crate::node::Node;
 use crate::socket::{OWNER_AND_GROUP, listen};
@@ -36,7 +36,7 @@ pub struct Sockets {
 
 impl Sockets {
     /// Creates the sockets. A failure is logged: the node works without this API.
-    pub fn open(config: &Config) -> Self {
+    pub fn open(config: &Settings) -> Self {
         let mut sockets = Self {
             listeners: Vec::new(),
             files: Vec::new(),

@@ -1,6 +1,7 @@
 //! The `Push` call: selects the tags, pushes one after the other, and streams the progress.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_image::StoredImage;
 use skep_image::registry::{Pushed, Reference, UploadState, Uploads};
@@ -9,9 +10,11 @@ use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::images::TICK;
 use super::node::Node;
 use super::registry_errors::{Operation, Wording};
+
+/// The interval between progress messages.
+pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 type Sender = mpsc::Sender<Result<wire::PushProgress, Status>>;
 

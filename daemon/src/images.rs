@@ -2,24 +2,21 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::Stream;
 use skep_image::{ImagePlatform, LayerState, Progress};
 use skep_proto::image::{Digest, RegistryAuth};
 use skep_proto::wire;
 use skep_proto::wire::images_server::Images;
-use skep_proto::wire::{self, Warnings};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::chunks;
+use super::image_push::TICK;
 use super::node::{ImageRemoval, Node, Pull};
 use super::registry_errors::{Operation, Wording};
 
-/// The interval between progress messages.
-pub(crate) const TICK: Duration = Duration::from_millis(100);
 /// The capacity of the queue to a slow client.
 const QUEUE_CAPACITY: usize = 4;
 
@@ -48,7 +45,6 @@ fn removed(gone: ImageRemoval) -> wire::RemoveImageAnswer {
         deleted: gone.deleted.map(|digest| digest.0.to_vec()),
         reclaimed: gone.reclaimed,
         warnings: Vec::from_iter(gone.warning),
-        ..Default::default()
     }
 }
 
@@ -107,9 +103,9 @@ impl Images for ImagesService {
         });
         let response = wire::ListNodeImagesAnswer {
             images: images.collect(),
-            ..Default::default()
+            warnings: self.node.image_damage().await,
         };
-        Ok(response.with_warnings(self.node.image_damage().await))
+        Ok(Response::new(response))
     }
 
     async fn inspect(
@@ -150,7 +146,7 @@ impl Images for ImagesService {
             .tag_image(&message.reference, &[message.name])
             .await;
         let warnings = tagged.map_err(|error| refused(&error))?;
-        Ok(wire::TagImageAnswer::default().with_warnings(warnings))
+        Ok(Response::new(wire::TagImageAnswer { warnings }))
     }
 
     async fn remove(
@@ -185,7 +181,6 @@ impl Images for ImagesService {
             removed: pruned.removals.into_iter().map(removed).collect(),
             reclaimed: pruned.reclaimed,
             warnings: Vec::from_iter(pruned.warning),
-            ..Default::default()
         };
         Ok(Response::new(response))
     }

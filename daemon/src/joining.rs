@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, bail};
 use skep_manager::Manager;
 use skep_manager::leader::LeaderState;
 use skep_proto::channel::{Credentials, JoinToken};
@@ -82,20 +82,6 @@ where
         "no manager let this node join with this token: {}",
         errors.join("; ")
     )
-}
-
-/// Checks that the node has joined with the requested availability.
-///
-/// # Errors
-/// Fails if the managers are too old to support the option.
-pub fn check_availability(joined: &Joined, availability: Availability) -> anyhow::Result<()> {
-    ensure!(
-        joined.availability.unwrap_or(Availability::Active) == availability,
-        "this node has joined, but managers of an older release make every new node active; run on one of them: \
-         skep node update --availability {availability} {}",
-        joined.node
-    );
-    Ok(())
 }
 
 /// Returns the membership record for the joined cluster.

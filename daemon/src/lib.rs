@@ -13,7 +13,6 @@ mod call;
 mod caller;
 pub mod check;
 mod chunks;
-mod compat;
 pub mod config;
 mod engine_api;
 mod history;
@@ -37,7 +36,6 @@ mod socket;
 mod streams;
 pub mod teardown;
 mod volumes;
-pub mod warnings;
 
 use std::process::ExitCode;
 
@@ -45,7 +43,7 @@ use anyhow::Context;
 use rustix::fs::Mode;
 pub use skep_machine::{address, listen_addr};
 
-use config::{Config, Settings};
+use config::Settings;
 
 /// The worker threads of the daemon's runtime; Raft and netd have their own.
 const THREADS: usize = 2;
@@ -54,25 +52,11 @@ const THREADS: usize = 2;
 ///
 /// # Errors
 /// Fails if the daemon cannot start or hits a fatal error.
-pub fn run(config: Config) -> anyhow::Result<ExitCode> {
-    run_with(Settings {
-        config,
-        engine_api: Default::default(),
-        group: None,
-        credential_helpers: Default::default(),
-        guard: Default::default(),
-    })
-}
-
-/// Like [`run`], with the settings that [`Config`] cannot hold.
-///
-/// # Errors
-/// As for [`run`].
-pub fn run_with(settings: Settings) -> anyhow::Result<ExitCode> {
+pub fn run(settings: Settings) -> anyhow::Result<ExitCode> {
     #[cfg(target_env = "gnu")]
     allocator::configure();
     set_umask();
-    logging::start(&settings.config)?;
+    logging::start(&settings)?;
     if let Err(error) = skep_netd::descriptors::raise_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }

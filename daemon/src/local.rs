@@ -6,11 +6,9 @@ use std::sync::Arc;
 
 use skep_builder::ApplyChanges;
 use skep_manager::api;
-use skep_proto::image::Image;
 use skep_proto::node::Availability;
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::local_server::Local;
-use skep_proto::wire::{self, Warnings};
 use skep_proto::wire::{self, WireError, WireId};
 use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -76,8 +74,9 @@ impl Local for LocalService {
         _: Request<wire::DescribeRequest>,
     ) -> Result<Response<wire::DescribeAnswer>, Status> {
         let described = self.node.describe().await;
-        let described = described.map_err(|error| refused(&error))?;
-        Ok(described.with_warnings(self.node.damage().await))
+        let mut described = described.map_err(|error| refused(&error))?;
+        described.warnings = self.node.damage().await;
+        Ok(Response::new(described))
     }
 
     async fn stored(
@@ -206,12 +205,12 @@ impl Local for LocalService {
         request: Request<Streaming<wire::ImageChunk>>,
     ) -> Result<Response<wire::LoadImageAnswer>, Status> {
         let (reader, ..) = reader(request.into_inner()).await?;
-        let StoredImages { images, warnings } = self
+        let stored = self
             .node
             .load_image(reader)
             .await
             .map_err(|error| refused(&error))?;
-        Ok(answer(&images).with_warnings(warnings))
+        Ok(Response::new(answer(stored)))
     }
 
     async fn import_image(
@@ -238,12 +237,12 @@ impl Local for LocalService {
         let platform = platform
             .map_err(Status::invalid_argument)?
             .unwrap_or_default();
-        let StoredImages { images, warnings } = self
+        let stored = self
             .node
             .import_image(reader, name, config, (platform, note))
             .await
             .map_err(|error| refused(&error))?;
-        Ok(answer(&images).with_warnings(warnings))
+        Ok(Response::new(answer(stored)))
     }
 
     async fn list_local_images(
@@ -271,10 +270,10 @@ fn initialized(made: InitOutcome) -> wire::InitAnswer {
     }
 }
 
-fn answer(images: &[Image]) -> wire::LoadImageAnswer {
+fn answer(stored: StoredImages) -> wire::LoadImageAnswer {
     wire::LoadImageAnswer {
-        images: images.iter().map(wire::Image::from).collect(),
-        ..Default::default()
+        images: stored.images.iter().map(wire::Image::from).collect(),
+        warnings: stored.warnings,
     }
 }
 

@@ -7,14 +7,14 @@ use std::sync::Mutex;
 use anyhow::Context;
 use tracing_subscriber::EnvFilter;
 
-use super::config::Config;
+use super::config::Settings;
 
 /// Sends log lines to the log file or standard error. The manager logs Raft events itself, so openraft logs only errors
 /// unless the level asks for more: `info,openraft=debug`.
 ///
 /// # Errors
 /// Fails if the file cannot be opened.
-pub fn start(config: &Config) -> anyhow::Result<()> {
+pub fn start(config: &Settings) -> anyhow::Result<()> {
     let filter = EnvFilter::try_new(format!("openraft=error,h2=error,{}", config.log_level))
         .with_context(|| format!("--log-level {}", config.log_level))?;
     let lines = tracing_subscriber::fmt()

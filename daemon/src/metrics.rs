@@ -19,6 +19,7 @@ use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use skep_runtime::procfs;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -168,17 +169,15 @@ fn family(
 
 /// Returns this process's memory, file and thread gauges, under the standard exporter names.
 fn own_gauges() -> Vec<(&'static str, &'static str, i64)> {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let field = |name: &str| {
-        let line = status.lines().find_map(|line| line.strip_prefix(name))?;
-        line.split_whitespace().next()?.parse::<i64>().ok()
-    };
+    let status = procfs::read::<procfs_core::process::Status>("/proc/self/status").ok();
+    let resident_kib = status.as_ref().and_then(|status| status.vmrss).unwrap_or(0);
+    let threads = status.map_or(0, |status| status.threads);
     let files = std::fs::read_dir("/proc/self/fd").map_or(0, |files| files.count());
     vec![
         (
             "process_resident_memory_bytes",
             "Resident memory of the daemon in bytes",
-            field("VmRSS:").unwrap_or(0).saturating_mul(1024),
+            resident_kib.cast_signed().saturating_mul(1024),
         ),
         (
             "process_open_fds",
@@ -188,7 +187,7 @@ fn own_gauges() -> Vec<(&'static str, &'static str, i64)> {
         (
             "process_threads",
             "Threads of the daemon",
-            field("Threads:").unwrap_or(0),
+            threads.cast_signed(),
         ),
     ]
 }

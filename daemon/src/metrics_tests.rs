@@ -27,9 +27,7 @@ async fn node(root: &Path) -> Arc<Node> {
         ..DaemonArgs::default()
     };
     let config = config::read(args, None).expect("settings");
-    Node::open(config, &Default::default())
-        .await
-        .expect("a node")
+    Node::open(config).await.expect("a node")
 }
 
 #[tokio::test]

@@ -52,9 +52,8 @@ use super::volumes::VolumesService;
 ///
 /// # Errors
 /// Fails if the daemon cannot start, or with the fatal error.
-pub async fn serve(settings: Settings) -> anyhow::Result<()> {
-    let config = settings.config;
-    let group = socket::group(settings.group.as_deref())?;
+pub async fn serve(config: Settings) -> anyhow::Result<()> {
+    let group = socket::group(config.group.as_deref())?;
     let _lock = lock::take(&config.data_root)?;
     let mut engine_api = engine_api::Sockets::open(&config);
     let listener = socket::listen(&config.socket, socket::OWNER_AND_GROUP)?;
@@ -63,15 +62,13 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
         let sockets = [engine_api.on_node(), vec![path.clone()]].concat();
         socket::share(group, &config.exec_root, &sockets)?;
     }
-    let watched = config.metrics;
-    let builder_paths = builds::paths(&config);
-    let node = Node::open(config, &settings.credential_helpers).await?;
+    let node = Node::open(config.clone()).await?;
     tokio::spawn(node.keep_standby());
-    let builder = Builder::open(node.store().clone(), builder_paths).await;
+    let builder = Builder::open(node.store().clone(), builds::paths(&config)).await;
     let stop = CancellationToken::new();
     node.builder.get_or_init(|| builder.clone());
     let routes = node.audited(routes(&node));
-    engine_api.serve(routes.clone(), node.clone(), settings.engine_api)?;
+    engine_api.serve(routes.clone(), node.clone(), config.engine_api)?;
     let visitors = UnixListenerStream::new(listener)
         .map(|stream| Ok::<_, std::io::Error>(ClientConnection::new(stream?, &hostname().into())));
     let users = Server::builder()
@@ -79,7 +76,7 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
         .add_routes(routes)
         .serve_with_incoming_shutdown(visitors, stop.clone().cancelled_owned());
     let users = tokio::spawn(users);
-    if let Some(address) = watched {
+    if let Some(address) = config.metrics {
         let address = metrics::serve(address, node.clone(), stop.clone()).await?;
         tracing::info!(%address, "serving metrics");
     }
@@ -89,7 +86,7 @@ pub async fn serve(settings: Settings) -> anyhow::Result<()> {
     let notifier = Notifier::from_environment();
     notifier.ready();
     let alive = tokio::spawn(notifier.clone().keep_alive());
-    let checks = tokio::spawn(node.clone().watch_machine(settings.guard));
+    let checks = tokio::spawn(node.clone().watch_machine(config.guard));
     let fatal = tokio::select! {
         fatal = signals.wait_for_shutdown(&node) => fatal,
         duration = node.reboot_drill() => {

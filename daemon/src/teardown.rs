@@ -9,9 +9,10 @@ use futures_util::future::BoxFuture;
 use rustix::mount::{UnmountFlags, unmount};
 use skep_netd::LinuxKernel;
 use skep_runtime::cgroup::Hierarchies;
+use skep_runtime::procfs;
 use skep_worker::api_socket::ApiSocket;
 
-use crate::config::{CGROUP, Config, DEFAULT_DATA_ROOT};
+use crate::config::{CGROUP, DEFAULT_DATA_ROOT, Settings};
 use crate::engine_api::link_docker_socket;
 
 /// The daemon's directories in the exec root, which it may share with other programs.
@@ -29,7 +30,7 @@ const RUNTIME_DIRECTORIES: [&str; 7] = [
 ///
 /// # Errors
 /// Fails if a container still runs, or with what cannot be removed. It can be repeated.
-pub fn runtime_state(config: &Config) -> BoxFuture<'_, anyhow::Result<()>> {
+pub fn runtime_state(config: &Settings) -> BoxFuture<'_, anyhow::Result<()>> {
     Box::pin(async move {
         remove_cgroups()?;
         let root = &config.exec_root;
@@ -90,10 +91,8 @@ fn remove(path: &Path) -> anyhow::Result<()> {
 /// Returns the mount points at and below `path`, oldest first.
 fn mounts_in(path: &Path) -> anyhow::Result<Vec<PathBuf>> {
     let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let table = fs::read("/proc/self/mounts").context("cannot read the mounts")?;
-    let table = String::from_utf8_lossy(&table);
-    let points = table.lines().filter_map(|line| line.split(' ').nth(1));
-    let points = points.map(|it| PathBuf::from(it.replace("\\040", " ")));
+    let mounts = procfs::mounts().context("cannot read the mounts")?;
+    let points = mounts.into_iter().map(|mount| mount.mount_point);
     Ok(points.filter(|it| it.starts_with(&path)).collect())
 }
 

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use skep_proto::volume_plugin;
+use skep_proto::volume_plugin::{DRIVER_LABEL, LOCAL};
 use skep_proto::wire;
 use skep_proto::wire::volumes_server::Volumes as VolumesRpc;
-use skep_proto::wire::{self, Warnings};
 use skep_worker::volumes::{Volume, VolumeError, Volumes};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -51,8 +50,6 @@ fn refused(error: VolumeError) -> Status {
 }
 
 fn shown(volume: Volume) -> wire::Volume {
-    // The labels stay for older clients.
-    let (driver, scope) = volume_plugin::take_driver(&mut volume.labels.clone());
     wire::Volume {
         name: volume.name,
         path: volume.path.to_string_lossy().into_owned(),
@@ -63,9 +60,8 @@ fn shown(volume: Volume) -> wire::Volume {
         users: volume.users,
         status: volume.status,
         node: skep_worker::resources::hostname(),
-        driver,
-        scope: scope.as_str().to_owned(),
-        ..Default::default()
+        driver: volume.driver,
+        scope: volume.scope.as_str().to_owned(),
     }
 }
 
@@ -80,13 +76,14 @@ impl VolumesRpc for VolumesService {
             options,
             mut labels,
             driver,
-            ..
         } = request.into_inner();
-        if !driver.is_empty() {
-            volume_plugin::request_driver(&mut labels, &driver);
-        }
+        // Clients of release 0.4 repeat the driver in this label.
+        labels.remove(DRIVER_LABEL);
 
-        let create = move |volumes: &Volumes| volumes.create(name.as_deref(), &options, &labels);
+        let create = move |volumes: &Volumes| {
+            let plugin = Some(driver.as_str()).filter(|driver| !["", LOCAL].contains(driver));
+            volumes.create(name.as_deref(), plugin, &options, &labels)
+        };
         let made = self.on_volumes(create).await?;
         self.node.volumes_changed().await;
         Ok(Response::new(shown(made)))
@@ -96,14 +93,10 @@ impl VolumesRpc for VolumesService {
         &self,
         _: Request<wire::ListVolumesRequest>,
     ) -> Result<Response<wire::ListVolumesAnswer>, Status> {
-        let (mut volumes, damage) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
+        let (mut volumes, warnings) = self.on_volumes(|it| Ok((it.list()?, it.damage()))).await?;
         self.node.add_slot_users(&mut volumes).await;
         let volumes = volumes.into_iter().map(shown).collect();
-        Ok(wire::ListVolumesAnswer {
-            volumes,
-            ..Default::default()
-        }
-        .with_warnings(damage))
+        Ok(Response::new(wire::ListVolumesAnswer { volumes, warnings }))
     }
 
     async fn get_volume(

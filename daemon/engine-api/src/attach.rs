@@ -9,9 +9,10 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::error::Result;
 use crate::exec::{self, Input, Outputs, Process};
-use crate::request::{Call, now_ms};
+use crate::request::Call;
 use crate::response::{Framing, Reply, streamed};
 use crate::standalone::conflict;
+use crate::time::now_ms;
 use crate::{containers, logs, rpc};
 
 /// Returns the output that a container has logged so far.
@@ -20,7 +21,7 @@ async fn logged(call: &Call, reference: String) -> Result<Outputs> {
         reference,
         range: Some(wire::LogRange {
             until_ns: Some((now_ms() + 1).saturating_mul(1_000_000)),
-            ..v1::LogRange::default()
+            ..Default::default()
         }),
     };
     let responses = call.backend.stream(rpc::CONTAINER_LOGS, &request).await;
@@ -47,7 +48,7 @@ pub async fn attach(mut call: Call) -> Reply {
         let start = exec_input::What::Start(wire::ExecStart {
             reference: container.id.clone(),
             interactive,
-            ..v1::ExecStart::default()
+            ..Default::default()
         });
         let requests = stream::iter([start]).chain(ReceiverStream::new(queue));
         let requests: BoxStream<'static, _> = requests

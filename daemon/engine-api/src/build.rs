@@ -19,6 +19,7 @@ use crate::progress::{self, output};
 use crate::request::{self, Call};
 use crate::response::{JSON, Reply, ok, streamed};
 use crate::rpc;
+use crate::time::rfc3339;
 use crate::upload::{DISCARD_TIMEOUT, Upload};
 
 /// Parameters that are refused if they have a value. Clients send most of them empty or as zero.
@@ -346,8 +347,8 @@ pub fn cache(stored: &wire::StoredAnswer) -> Vec<BuildCache> {
         in_use: false,
         shared: it.shared,
         size: it.bytes,
-        created: request::rfc3339(it.used_ms),
-        used: request::rfc3339(it.used_ms),
+        created: rfc3339(it.used_ms),
+        used: rfc3339(it.used_ms),
     });
     shown.collect()
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::request::Access;
-use crate::services::Listed;
+use crate::access::Access;
+use crate::summary::Listed;
 
 /// Bytes of messages and JSON in one generation of a cache: those of about 2,000 usual services.
 const GENERATION_BYTES: usize = 4 << 20;

@@ -16,13 +16,15 @@ use skep_proto::unit;
 use skep_proto::wire;
 use skep_proto::wire::container_act_request::What;
 
+use crate::access::Access;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::models::{ContainerSummary, PortSummary, Top};
 use crate::phrases::{Operation, Phrase};
-use crate::request::{Access, Call, now_ms};
+use crate::request::Call;
 use crate::response::{Reply, empty, keep_only, ok, without_nulls};
 use crate::rpc::{self, Backend};
+use crate::time::now_ms;
 
 const SIGKILL: i32 = 9;
 /// How long the inspection of a container waits for a leader to describe its task.

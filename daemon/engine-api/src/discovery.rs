@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use crate::request::Access;
+use crate::access::Access;
 
 /// The allowed keys of the objects with each name. An object is named by its key, or by what follows a colon. `*` allows
 /// every key of a map. An object that has no line is shown empty.

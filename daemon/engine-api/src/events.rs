@@ -7,12 +7,14 @@ use skep_proto::container_id;
 use skep_proto::event::{Action, Event, EventKind};
 use skep_proto::wire::{self, events_answer::Answer, moment::Moment};
 
+use crate::access::Access;
 use crate::error::Result;
 use crate::filters::Filters;
 use crate::models::{self, Actor, LegacyEvent};
-use crate::request::{Access, Call, now_ms};
+use crate::request::Call;
 use crate::response::{JSON, Reply, Sink, line, streamed};
 use crate::rpc::{self, Backend, Responses};
+use crate::time::now_ms;
 
 /// Interval between attempts to reach this node's manager.
 const POLL: Duration = Duration::from_millis(500);

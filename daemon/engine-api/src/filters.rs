@@ -11,7 +11,7 @@ use skep_client::{Dialect, PruneOptions};
 use skep_proto::{unit, wire};
 
 use crate::error::{Error, Result};
-use crate::request::{now_ms, unix_nanos};
+use crate::time::{now_ms, unix_nanos};
 
 /// The filters of a request.
 #[derive(Clone, Debug)]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use futures_util::future::BoxFuture;
 use skep_proto::image::{Digest, RegistryAuth};
 use skep_proto::spec::Platform;
+use skep_proto::wire::DescribeAnswer;
 
 /// The addresses of a request to create or join a cluster, as the user wrote them.
 #[derive(Debug, Default)]
@@ -48,4 +49,13 @@ pub trait Host: Send + Sync + 'static {
         image: String,
         auth: Option<RegistryAuth>,
     ) -> BoxFuture<'_, anyhow::Result<(Digest, Vec<Platform>)>>;
+}
+
+/// Returns the architecture of a machine by its OCI name.
+pub fn architecture(machine: &DescribeAnswer) -> &str {
+    match machine.arch.as_str() {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    }
 }

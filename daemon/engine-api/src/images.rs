@@ -443,7 +443,7 @@ fn at_once(lines: Vec<u8>) -> Reply {
 pub async fn load(call: Call) -> Reply {
     if call.param("platform").is_some() {
         let machine = call.backend.query(rpc::DESCRIBE).await?;
-        let own = format!("linux/{}", crate::system::architecture(&machine));
+        let own = format!("linux/{}", crate::host::architecture(&machine));
         let is_own = |wanted: &str| platforms::fits(&own, &platforms::text(wanted));
         if !call.params("platform").all(is_own) {
             return Err(Error::invalid(format!(

@@ -3,6 +3,7 @@
 //! The calls stay in the process and carry the identity of the HTTP connection's peer. Besides a cache, the only state is
 //! the list of exec instances, which Docker's clients create, start and inspect in separate requests.
 
+mod access;
 mod archive;
 mod attach;
 mod build;
@@ -37,9 +38,11 @@ mod specs;
 mod stack_routes;
 mod standalone;
 mod stats;
+mod summary;
 mod swarm;
 mod system;
 mod tasks;
+mod time;
 mod upload;
 mod volumes;
 
@@ -57,8 +60,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::UnixStream;
 use tonic::service::Routes;
 
+pub use access::Access;
 pub use host::{Addresses, Host, NodeAddresses};
-pub use request::Access;
 
 use cache::Caches;
 use connection::Observer;

@@ -10,7 +10,6 @@ use skep_docker::model::{NetworkService, NetworkTask};
 use skep_proto::container_id;
 use skep_proto::endpoint::{BRIDGE_ID, is_default_bridge};
 use skep_proto::ids::NetworkId;
-use skep_proto::level::Feature;
 use skep_proto::network::{Network, Predefined};
 use skep_proto::node::Node;
 use skep_proto::standalone::{BRIDGE, find_bridge};
@@ -263,14 +262,6 @@ pub async fn create(mut call: Call) -> Reply {
         let response = call.backend.call(rpc::CREATE_BRIDGE, &spec).await;
         let id = wire::id::<NetworkId>(&response.map_err(conflict)?.id, "id")?;
         return created_with(id, &[]);
-    }
-    // An older leader would ignore the field and create a network without encryption.
-    if spec.encrypted {
-        let level = crate::swarm::cluster(&call.backend).await?.feature_level;
-        if level < Feature::EncryptedNetworks.level() {
-            let text = "not all managers support encrypted networks yet: upgrade them first";
-            return Err(tonic::Status::failed_precondition(text).into());
-        }
     }
     let request = wire::CreateNetworkRequest {
         spec: Some((&spec).into()),

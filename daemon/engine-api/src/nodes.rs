@@ -7,10 +7,11 @@ use skep_docker::read::named;
 use skep_proto::node::{Availability, Node, Role};
 use skep_proto::wire;
 
+use crate::access::Access;
 use crate::error::{Error, Result};
 use crate::models::{NodePlugin, TlsInfo};
 use crate::phrases::Phrase;
-use crate::request::{Access, Call};
+use crate::request::Call;
 use crate::response::{Reply, empty, ok, without_nulls};
 use crate::rpc::{self, Backend};
 use crate::swarm;

@@ -14,20 +14,13 @@ use skep_docker::read::ApiVersion;
 use skep_proto::limits::REQUEST;
 use skep_proto::wire;
 
+use crate::access::Access;
 use crate::cache::Caches;
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::host::Host;
 use crate::rpc::Backend;
-
-/// What the clients of a socket may do.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Access {
-    /// Everything.
-    Full,
-    /// Read what service discovery needs, and nothing that may hold a secret.
-    Discovery,
-}
+use crate::time::unix_nanos;
 
 /// What the requests of one connection share.
 #[derive(Clone)]
@@ -210,43 +203,4 @@ pub fn login(fields: &mut DockerFields) -> Result<Option<wire::RegistryAuth>> {
         identity_token: fields.text("IdentityToken").unwrap_or_default(),
     };
     Ok(Some(auth).filter(|it| *it != wire::RegistryAuth::default()))
-}
-
-/// Parses `SECONDS[.FRACTION]`.
-pub fn unix_nanos(text: &str) -> Option<u64> {
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let nanos: u32 = format!("{fraction:0<9.9}").parse().ok()?;
-    let seconds: u64 = seconds.parse().ok()?;
-    seconds
-        .checked_mul(1_000_000_000)?
-        .checked_add(nanos.into())
-}
-
-/// Formats a time in milliseconds since 1970.
-pub fn rfc3339(millis: u64) -> String {
-    skep_docker::rfc3339(skep_proto::time::WallTime::from_unix_millis(millis))
-}
-
-/// Returns the wall time in milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::unix_nanos;
-
-    #[test]
-    fn times_have_an_optional_fraction() {
-        for (text, nanos) in [
-            ("2", Some(2_000_000_000)),
-            ("2.5", Some(2_500_000_000)),
-            ("0.0000000019", Some(1)),
-            ("-1", None),
-            ("1.x", None),
-            ("99999999999999", None),
-        ] {
-            assert_eq!(unix_nanos(text), nanos, "{text}");
-        }
-    }
 }

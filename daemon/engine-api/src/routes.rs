@@ -10,10 +10,11 @@ use percent_encoding::percent_decode_str;
 use skep_docker::read::ApiVersion;
 use skep_proto::file::FileKind;
 
+use crate::access::Access;
 use crate::error::{Error, Result};
 use crate::exec::{self, Execs};
 use crate::models::Failure;
-use crate::request::{Access, Call, Session};
+use crate::request::{Call, Session};
 use crate::response::{self, Reply, Response};
 use crate::system::{NEWEST, OLDEST};
 use crate::{

@@ -3,7 +3,6 @@
 //! `Version.Index` is the revision of the spec. The stored version also changes with the progress of a rollout, which
 //! would refuse updates that conflict with nothing.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use http::StatusCode;
@@ -12,20 +11,21 @@ use skep_docker::model::{self, given, to_json};
 use skep_docker::read::{self, Reader, ServiceSource};
 use skep_docker::{Defaults, omit_empty};
 use skep_proto::ids::ServiceId;
-use skep_proto::level::Feature;
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::wire;
 
+use crate::access::Access;
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::models::{CreatedInSwarm, Updated};
 use crate::phrases::Phrase;
-use crate::request::{Access, Call};
+use crate::request::Call;
 use crate::response::{JSON, Reply, created, empty, ok, with_body, without_nulls};
 use crate::rpc::pages::ServiceEntry;
 use crate::rpc::{self, Backend};
-use crate::{specs, swarm};
+use crate::specs;
+use crate::summary::Listed;
 
 /// The reason in the revision of a rollback. It is the only trace of one that replaces no task.
 const ROLLBACK: &str = "rollback by a Docker client";
@@ -87,38 +87,6 @@ fn shown(service: &Service, networks: &Networks, access: Access, defaults: Defau
         shown["PreviousSpec"] = specs::service(&previous.spec, access, Defaults::Omitted);
     }
     without_nulls(shown)
-}
-
-/// What a task's JSON and the filters need of its service.
-pub struct Summary {
-    pub id: ServiceId,
-    pub name: String,
-    pub labels: BTreeMap<String, String>,
-    pub mode: Mode,
-    pub template: u64,
-    pub revision: u64,
-    /// Its spec, if one of Docker's clients has written it.
-    pub written: Option<Arc<ServiceSpec>>,
-}
-
-impl From<&Service> for Summary {
-    fn from(service: &Service) -> Self {
-        Self {
-            id: service.id,
-            name: service.spec.name.clone(),
-            labels: service.spec.labels.clone(),
-            mode: service.spec.mode,
-            template: service.template,
-            revision: service.revision,
-            written: Some(service.spec.clone()).filter(|it| !it.echoes.is_empty()),
-        }
-    }
-}
-
-/// A service of a list.
-pub struct Listed {
-    pub summary: Arc<Summary>,
-    json: Vec<u8>,
 }
 
 /// Converts the services of a list, unless they are cached.
@@ -204,29 +172,13 @@ async fn read_spec(
 ) -> Result<(ServiceSpec, Reader)> {
     let networks = Networks::read(&call.backend).await?;
     let mut reader = Reader::new(call.version);
-    let mut spec = {
+    let spec = {
         let source = ServiceSource {
             current,
             network: &|reference| Ok(networks.find(reference)?),
         };
         read::service(&mut reader, json, &source)?
     };
-    if !spec.echoes.is_empty()
-        && swarm::cluster(&call.backend).await?.feature_level < Feature::DockerFields.level()
-    {
-        // They have no effect, so the request is not refused for them.
-        spec.echoes.clear();
-    }
-    // An older leader would drop these options silently.
-    if spec.task.container.uses_isolation()
-        && swarm::cluster(&call.backend).await?.feature_level < Feature::Isolation.level()
-    {
-        let reason = format!(
-            "{} need a newer release on all managers; upgrade them",
-            Feature::Isolation
-        );
-        return Err(Error::invalid(reason));
-    }
     Ok((spec, reader))
 }
 

@@ -5,8 +5,8 @@ use skep_docker::{Defaults, omit_empty};
 use skep_proto::file::FileKind;
 use skep_proto::spec::{ServiceSpec, TaskSpec};
 
+use crate::access::Access;
 use crate::discovery::restrict;
-use crate::request::Access;
 
 /// Converts a service spec.
 pub fn service(spec: &ServiceSpec, access: Access, defaults: Defaults) -> Value {

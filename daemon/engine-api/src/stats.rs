@@ -2,14 +2,16 @@
 
 use std::time::Duration;
 
+use procfs_core::{FromRead, Uptime};
 use skep_docker::nanoseconds;
 use skep_proto::container_id;
 use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::models::{self, CpuStats, CpuUsage, Stats};
-use crate::request::{Call, now_ms, rfc3339};
+use crate::request::Call;
 use crate::response::{JSON, Reply, line, streamed};
+use crate::time::{now_ms, rfc3339};
 use crate::{containers, rpc};
 
 /// Docker's CPU counters. Clients compute a percentage from the difference between two samples.
@@ -28,10 +30,8 @@ struct CpuSample {
 }
 
 fn uptime() -> Result<Duration> {
-    let text = std::fs::read_to_string("/proc/uptime").map_err(Error::internal)?;
-    let seconds = text.split(' ').next().and_then(|it| it.parse().ok());
-    let uptime = seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
-    uptime.ok_or_else(|| Error::internal("cannot read the uptime of the machine"))
+    let uptime = Uptime::from_file("/proc/uptime").map_err(Error::internal)?;
+    Ok(uptime.uptime_duration())
 }
 
 impl Counters {
@@ -139,7 +139,6 @@ pub async fn stream(call: Call) -> Reply {
     let mut responses = call.backend.stream(rpc::STATS, &request).await?;
     let wanted = wire::GetCountersRequest {
         reference: container.id.clone(),
-        ..Default::default()
     };
     let exited = wire::ContainerStats {
         id: container.id,

@@ -17,9 +17,10 @@ use crate::error::{Error, Result};
 use crate::host::Addresses;
 use crate::models::{JoinTokens, Swarm, TlsInfo, UnlockKey};
 use crate::phrases::Phrase;
-use crate::request::{Call, rfc3339};
+use crate::request::Call;
 use crate::response::{Reply, empty, ok};
 use crate::rpc::{self, Backend};
+use crate::time::rfc3339;
 
 /// Docker counts a node as down after this many heartbeats, so its users set only the period.
 const MISSED_HEARTBEATS: u32 = 3;
@@ -47,9 +48,11 @@ pub async fn cluster_info(backend: &Backend) -> Result<Swarm> {
     let cluster = cluster(backend).await?;
     let root = backend.query(rpc::SWARM_ROOT).await?;
     let spec: ClusterSpec = wire::message(cluster.spec, "spec")?;
-    let mut shown = SwarmSpec::default();
-    shown.name = "default".to_owned();
-    shown.labels = Some(spec.labels.clone());
+    let mut shown = SwarmSpec {
+        name: "default".to_owned(),
+        labels: Some(spec.labels.clone()),
+        ..SwarmSpec::default()
+    };
     shown.orchestration.task_history = Some(spec.task_history);
     shown.raft.snapshot_interval = spec.snapshot_interval.unwrap_or(SNAPSHOT_INTERVAL);
     shown.raft.kept_entries = spec.kept_entries.unwrap_or(KEPT_ENTRIES);
@@ -108,7 +111,7 @@ fn read_spec(fields: DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<Act
     if let Some(labels) = it.labels {
         spec.labels = labels;
     }
-    // Clients write back the defaults that they have read, which must not need a newer cluster.
+    // Clients write back the defaults that they have read, which must not become settings.
     let set = |setting: &mut Option<u64>, new, default| {
         if new > 0 && new != setting.unwrap_or(default) {
             *setting = Some(new);

@@ -10,13 +10,14 @@ use skep_docker::read::ApiVersion;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::wire;
-use skep_proto::wire::DescribeAnswer;
 
 use crate::error::{Error, Result};
+use crate::host::architecture;
 use crate::models::{self, Peer, SwarmInfo};
-use crate::request::{Call, now_ms, rfc3339};
+use crate::request::Call;
 use crate::response::{self, Reply, ok};
 use crate::rpc::{self, Backend};
+use crate::time::{now_ms, rfc3339};
 use crate::{containers, images, swarm, volumes};
 
 pub const OLDEST: ApiVersion = ApiVersion(1, 24);
@@ -63,15 +64,6 @@ pub async fn ping(call: Call) -> Reply {
         HeaderValue::from_static("no-cache, no-store, must-revalidate"),
     );
     Ok(response)
-}
-
-/// Returns the architecture of a machine by its OCI name.
-pub fn architecture(machine: &DescribeAnswer) -> &str {
-    match machine.arch.as_str() {
-        "x86_64" => "amd64",
-        "aarch64" => "arm64",
-        other => other,
-    }
 }
 
 pub async fn version(call: Call) -> Reply {

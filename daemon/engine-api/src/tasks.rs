@@ -20,16 +20,18 @@ use skep_proto::spec::{Mode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire;
 
+use crate::access::Access;
 use crate::cache::Caches;
 use crate::cluster::{self, Networks};
 use crate::error::{Error, Result};
 use crate::filters::Filters;
 use crate::models::{IpamOptions, TaskNetwork, TaskNetworkSpec};
-use crate::request::{Access, Call};
+use crate::request::Call;
 use crate::response::{JSON, Reply, streamed, with_body};
 use crate::rpc::Backend;
 use crate::rpc::pages::TaskPage;
-use crate::services::{self, Summary};
+use crate::services::{self};
+use crate::summary::Summary;
 use crate::{rpc, specs, swarm};
 
 /// Bytes of the list that are sent at a time.
@@ -106,7 +108,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// Adds the spec that came with a single task, or with each task from a manager of release 0.1.0.
+    /// Adds the spec that came with a single task.
     async fn add_own_spec(
         &mut self,
         backend: &Backend,
@@ -352,9 +354,6 @@ pub async fn list(call: Call) -> Reply {
             for entry in page.tasks {
                 let task: Task = wire::message(entry.task, "task")?;
                 if encoder.matches(&filters, &task, &entry.service_name) {
-                    encoder
-                        .add_own_spec(&call.backend, &task, entry.spec)
-                        .await?;
                     out.extend(std::mem::replace(&mut separator, ",").bytes());
                     encoder.write(&mut out, &task, entry.ports)?;
                 }

@@ -9,12 +9,13 @@ use skep_proto::wire;
 use crate::error::{Error, Result};
 use crate::events;
 use crate::models::{Pruned, Volume, VolumeList};
-use crate::request::{Call, rfc3339};
+use crate::request::Call;
 use crate::response::{Reply, created, empty, ok};
 use crate::rpc::{self, Backend};
+use crate::time::rfc3339;
 
 pub fn shown(volume: &wire::Volume) -> Volume {
-    let volume = volume.clone().without_driver_labels();
+    let volume = volume.clone();
     Volume {
         name: volume.name,
         driver: volume.driver,
@@ -59,13 +60,12 @@ pub async fn inspect(call: Call) -> Reply {
 
 pub async fn create(mut call: Call) -> Reply {
     let mut fields = call.fields().await?;
-    let driver = fields.text("Driver");
-    let request = wire::CreateVolumeRequest::new(
-        fields.text("Name"),
-        driver.as_deref().unwrap_or(LOCAL),
-        fields.table("DriverOpts"),
-        fields.table("Labels"),
-    );
+    let request = wire::CreateVolumeRequest {
+        driver: fields.text("Driver").unwrap_or_else(|| LOCAL.to_owned()),
+        name: fields.text("Name"),
+        options: fields.table("DriverOpts"),
+        labels: fields.table("Labels"),
+    };
     finish_body(fields, &["ClusterVolumeSpec"])?;
     let volume = shown(&call.backend.call(rpc::CREATE_VOLUME, &request).await?);
     let details = [("driver", volume.driver.clone())];

@@ -43,7 +43,6 @@ pub fn steps() -> anyhow::Result<Vec<Step>> {
             Program::Ufw => actions.extend(for_ufw(&rules)?),
             Program::Firewalld => actions.extend(for_firewalld()),
             Program::Docker => actions.extend(for_docker()),
-            _ => {}
         }
     }
     Ok(actions.into_iter().map(Step).collect())

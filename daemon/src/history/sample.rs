@@ -1,17 +1,15 @@
 //! Turns the counters of the kernel and the proxy into rates. All of it blocks.
 
 use std::collections::BTreeMap;
-use std::fs::read_to_string;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use procfs_core::LoadAverage;
 use skep_proto::wire::{MachineLoad, UsagePoint};
+use skep_runtime::procfs::{self, TICK_MS};
 use skep_runtime::runtime::Container;
 
 use super::buffer::MACHINE;
-
-/// The unit of `/proc/stat` on all supported architectures.
-const TICK_MS: u64 = 10;
 
 /// The counters at the last sample.
 #[derive(Default)]
@@ -102,47 +100,31 @@ impl Sampler {
 }
 
 fn machine_cpu() -> Duration {
-    let text = read_to_string("/proc/stat").unwrap_or_default();
-    let columns = Vec::from_iter(
-        text.split_whitespace()
-            .skip(1)
-            .map_while(|word| word.parse::<u64>().ok()),
-    );
-    match columns[..] {
-        [user, nice, system, _idle, _iowait, irq, softirq, ..] => {
-            Duration::from_millis((user + nice + system + irq + softirq) * TICK_MS)
-        }
-        _ => Duration::ZERO,
-    }
+    let Some(cpu) = procfs::kernel_stats().map(|kernel| kernel.total) else {
+        return Duration::ZERO;
+    };
+    let interrupts = cpu.irq.unwrap_or(0) + cpu.softirq.unwrap_or(0);
+    Duration::from_millis((cpu.user + cpu.nice + cpu.system + interrupts) * TICK_MS)
 }
 
 fn memory() -> MachineLoad {
-    let text = read_to_string("/proc/meminfo").unwrap_or_default();
-    let bytes = |name: &str| {
-        let kib = text.lines().find_map(|line| {
-            line.strip_prefix(name)?
-                .split_whitespace()
-                .next()?
-                .parse()
-                .ok()
-        });
-        kib.unwrap_or(0_u64) * 1024
+    let Some(memory) = procfs::memory() else {
+        return MachineLoad::default();
     };
     MachineLoad {
-        memory_total: bytes("MemTotal:"),
-        memory_used: bytes("MemTotal:").saturating_sub(bytes("MemAvailable:")),
+        memory_total: memory.mem_total,
+        memory_used: memory
+            .mem_total
+            .saturating_sub(memory.mem_available.unwrap_or(0)),
         ..Default::default()
     }
 }
 
 pub(super) fn machine_load(data_root: &Path) -> MachineLoad {
     let mut machine = memory();
-    let text = read_to_string("/proc/loadavg").unwrap_or_default();
-    machine.load = text
-        .split(' ')
-        .take(3)
-        .filter_map(|word| word.parse().ok())
-        .collect();
+    if let Ok(load) = procfs::read::<LoadAverage>("/proc/loadavg") {
+        machine.load = vec![load.one, load.five, load.fifteen];
+    }
     // As df(1) counts it: without the blocks that are reserved for root.
     if let Ok(disk) = rustix::fs::statvfs(data_root) {
         machine.disk_used = disk

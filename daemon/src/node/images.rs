@@ -91,7 +91,7 @@ impl Node {
         };
         let import = move |store: &Store| {
             let leased = store.with_lease();
-            let loaded = leased.import_with_note(&mut reader, &config, &platform, &note);
+            let loaded = leased.import_for(&mut reader, &config, &platform, &note);
             loaded.map(|loaded| (loaded, leased))
         };
         let (loaded, _leased) = self.on_store(import).await?;

@@ -1,6 +1,5 @@
 //! Opens the node, creates or joins a cluster, and starts the components of a member.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -28,7 +27,7 @@ use super::state::{
 };
 use super::{local_images, machine, reconnect};
 use crate::audit::AuditLog;
-use crate::config::{CGROUP, Config};
+use crate::config::{CGROUP, Settings};
 use crate::history::HistoryService;
 use crate::listener::{self, NodeListener};
 use crate::membership::Membership;
@@ -41,14 +40,12 @@ impl Node {
     ///
     /// # Errors
     /// Fails if any state cannot be opened; nothing is deleted.
-    pub async fn open(
-        config: Config,
-        credential_helpers: &BTreeMap<String, String>,
-    ) -> anyhow::Result<Arc<Self>> {
-        let helpers = credential_helpers
+    pub async fn open(config: Settings) -> anyhow::Result<Arc<Self>> {
+        let helpers = config
+            .credential_helpers
             .iter()
             .map(|(registry, name)| (registry.clone(), CredentialHelper::new(name)));
-        let registries = Registries::with_node_logins(config.registries.clone(), helpers.collect());
+        let registries = Registries::new(config.registries.clone(), helpers.collect());
         let store = Worker::open_store(&config.data_root).context("cannot open the image store")?;
         store.set_threshold(config.image_gc_threshold);
         let volumes = Worker::open_volumes(&config.data_root)?;
@@ -85,6 +82,10 @@ impl Node {
             problems: watch::Sender::default(),
             config,
         });
+        // Both formats can be read, so a full disk need not keep the daemon from starting.
+        if let Err(error) = node.home.migrate() {
+            tracing::warn!(%error, "cannot migrate this node's identity file");
+        }
         node.check_containers().await;
         match Membership::recover(&node.config.data_root, node.has_cluster_state())? {
             Some(membership) => node.begin(membership).await?,
@@ -171,7 +172,7 @@ impl Node {
         reach: (Dial, CurrentRoots),
     ) -> anyhow::Result<Worker> {
         let config = self.worker_config(membership, known_managers(membership), reach);
-        let worker = Worker::start_on(config, self.store.clone(), self.network.clone()).await?;
+        let worker = Worker::start(config, self.store.clone(), self.network.clone()).await?;
         let (mut drills, due) = (worker.reboot_drills(), self.reboot_drill.clone());
         // It ends with the worker.
         tokio::spawn(async move {
@@ -245,8 +246,7 @@ impl Node {
             labels: HostProblem::written(&self.config.labels, &self.problems.borrow()),
             generic: self.config.generic.clone(),
             managers,
-            door: membership.advertise,
-            address: Some(membership.own_address()),
+            address: membership.own_address(),
             dial,
             worn: roots,
             registries: self.registries.clone(),
@@ -392,7 +392,6 @@ impl Node {
             address::choose(Some(requested), listen.port())?;
         }
         let listener = listener::listen(listen).await?;
-        let availability = wanted.1;
         let granted =
             joining::request_join(token, &managers, advertise, listen.port(), wanted).await?;
         let membership = joining::membership(&granted, advertise, listen)?;
@@ -418,7 +417,6 @@ impl Node {
         if let Phase::Active(active) = &*phase {
             reconnect::await_first_session(active).await;
         }
-        joining::check_availability(&granted, availability)?;
         Ok(Joined {
             node: membership.node,
             cluster: membership.cluster,

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Statx, StatxFlags, statx};
 use skep_manager::Manager;
-use skep_proto::wire;
 use skep_proto::wire::{self, WireId};
 use skep_runtime::apparmor;
-use skep_worker::exec::containers::Counts;
+use skep_worker::Counts;
 use skep_worker::features::{self, Presence};
 use skep_worker::resources;
 use skep_worker::volumes::Volumes;
@@ -248,10 +247,7 @@ fn sizes_of(volumes: &Volumes) -> anyhow::Result<(wire::Usage, BTreeMap<String, 
     let mut walk = SizeWalker::default();
     for volume in volumes.list()? {
         // The data of a plugin is elsewhere, and its mount may hang.
-        let is_of_plugin = volume
-            .labels
-            .contains_key(skep_proto::volume_plugin::DRIVER_LABEL);
-        let size = if is_of_plugin {
+        let size = if volume.is_of_plugin() {
             0
         } else {
             walk.size(&volume.path)

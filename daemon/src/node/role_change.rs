@@ -9,10 +9,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
 use skep_manager::Manager;
 use skep_proto::ids::RaftId;
-use skep_proto::level::Feature;
 use skep_proto::node::{NodeMembership, Role};
 use skep_worker::identity::{self, Renewed};
 use skep_worker::{ClusterInfo, dial};
@@ -62,7 +61,7 @@ impl Node {
                 true => self.step_aside().await,
                 false => self.follow(place).await,
             };
-            let again = match followed.and(self.save_cluster_facts().await) {
+            let again = match followed.and(self.save_managers().await) {
                 Ok(()) => None,
                 Err(error) => {
                     let error = format!("{error:#}");
@@ -77,9 +76,8 @@ impl Node {
         }
     }
 
-    /// Saves the current managers beside the worker database, which is only a cache, and migrates the identity file once
-    /// the feature level allows it.
-    async fn save_cluster_facts(&self) -> anyhow::Result<()> {
+    /// Saves the current managers beside the worker database, which is only a cache.
+    async fn save_managers(&self) -> anyhow::Result<()> {
         let mut phase = self.phase.lock().await;
         let Phase::Active(active) = &mut *phase else {
             return Ok(());
@@ -91,9 +89,6 @@ impl Node {
             active
                 .membership
                 .change(root, |it| it.managers = info.managers)?;
-        }
-        if info.feature_level >= Feature::TaggedRecords.level() {
-            self.home.migrate()?;
         }
         Ok(())
     }
@@ -142,11 +137,6 @@ impl Node {
     }
 
     async fn settle(self: &Arc<Self>, active: &mut Active, renewed: Renewed) -> anyhow::Result<()> {
-        // A response without managers comes from a release that predates promotion, and carries no Raft id.
-        ensure!(
-            !renewed.managers.is_empty(),
-            "the leader runs an older release"
-        );
         let held = held(active);
         if held != renewed.raft && (held.is_some() || active.manager.is_some()) {
             self.stop_managing(active, &renewed).await?;

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 use crate::audit::{AuditLog, audited};
-use crate::config::Config;
+use crate::config::Settings;
 use crate::listener::NodeListener;
 use crate::membership::Membership;
 use crate::streams::Streams;
@@ -39,7 +39,7 @@ pub(super) const LOCKED: &str =
 
 /// The state of this daemon's node, in or out of a cluster.
 pub struct Node {
-    pub(super) config: Config,
+    pub(super) config: Settings,
     pub(super) home: IdentityStore,
     pub(super) store: Store,
     pub(super) registries: Registries,

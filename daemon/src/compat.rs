@@ -1,3 +1,0 @@
-//! Names of earlier releases, forwarded to what replaces them.
-
-// Moved and renamed items, by the module that had them.
