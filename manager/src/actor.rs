@@ -26,7 +26,7 @@ pub(crate) async fn with_actor<F: Future>(headers: &HeaderMap, call: F) -> F::Ou
 }
 
 /// Returns the current actor as `user@host` or `token:NAME@ADDRESS`, or an empty string if there is none.
-pub fn current_actor() -> String {
+pub(crate) fn current_actor() -> String {
     ACTOR.try_with(String::clone).unwrap_or_default()
 }
 

@@ -198,11 +198,11 @@ impl Manager {
             notifier: changed.clone(),
             monitor: ProblemMonitor::default(),
         };
-        let monitor = scope.monitor.clone();
-        parts.spawn(monitor.clone().follow(leader_state.clone()));
+        let (node, peers) = (config.node, Peers::new(config.identity));
+        let control = Control::new(&scope, config.resolver, peers.clone());
+        parts.spawn(scope.monitor.clone().follow(leader_state.clone()));
         parts.spawn(scope.run(batcher, leader_state.clone(), stop.clone()));
         parts.spawn(keep_locked(store.clone(), config.vault.clone()));
-        let (node, peers) = (config.node, Peers::new(config.identity));
         let fitness = leader::fitness::Monitor {
             node,
             store: store.clone(),
@@ -213,15 +213,6 @@ impl Manager {
         parts.spawn(fitness.run(leader_state.clone()));
         let announcer = Announcer::new(node, &store, &peers);
         parts.spawn(announcer.run(leader_state.clone()));
-        let control = Control::new(
-            store.clone(),
-            consensus.clone(),
-            live.clone(),
-            node,
-            config.resolver,
-        )
-        .with_nodes(NodeChannels::new(relay.clone()))
-        .with_monitor(monitor, peers.clone());
         Ok(Self {
             control,
             dispatch: Dispatch::new(

@@ -66,7 +66,7 @@ impl RaftStore {
     }
 
     /// Returns whether `raft` is a member of the Raft group, as far as this manager knows.
-    pub fn is_member(&self, raft: RaftId) -> bool {
+    pub(crate) fn is_member(&self, raft: RaftId) -> bool {
         let members = self.consensus.members();
         members.iter().any(|(member, _)| member.id == raft.0)
     }

@@ -34,7 +34,9 @@ impl History for Control {
 
         // Workers too: users reach containers through their sockets, and they may have been managers.
         let nodes = self.store.stale().nodes().cloned().collect();
-        let found = (self.nodes.relay()?)
+        let found = self
+            .nodes
+            .relay()
             .ask_nodes(nodes, AUDIT_TIMEOUT, &|channel| {
                 let query = query.clone();
                 Box::pin(async move { NodeHistoryClient::new(channel).read_audit_log(query).await })
@@ -68,7 +70,9 @@ impl History for Control {
             query.service = resolve::service(&state, &query.service)?.spec.name.clone();
             state.nodes().cloned().collect()
         };
-        let found = (self.nodes.relay()?)
+        let found = self
+            .nodes
+            .relay()
             .ask_nodes(nodes, USAGE_TIMEOUT, &|channel| {
                 let query = query.clone();
                 Box::pin(async move { NodeHistoryClient::new(channel).read_usage(query).await })

@@ -136,7 +136,6 @@ impl Control {
             let targets = self
                 .nodes
                 .relay()
-                .ok()?
                 .anonymous_targets(&service.to_string())
                 .await;
             targets.ok()?.first().map(|_| service)

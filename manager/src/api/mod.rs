@@ -56,8 +56,8 @@ use tonic::service::Routes;
 use tonic::{Code, Status};
 
 use crate::decision::LeaderView;
-use crate::leader::LiveState;
 use crate::leader::monitor::ProblemMonitor;
+use crate::leader::{self, LiveState};
 use crate::peers::Peers;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
@@ -265,41 +265,24 @@ pub struct Control {
     networks: Arc<Mutex<()>>,
     nodes: NodeChannels,
     pub(crate) monitor: ProblemMonitor,
-    /// Without them, it reaches no other manager.
-    peers: Option<Peers>,
+    peers: Peers,
 }
 
 impl Control {
-    /// Creates the service on node `me`. It reads from `store` and queries registries through `resolver`.
-    pub fn new(
-        store: RaftStore,
-        consensus: Consensus<State>,
-        live: LiveState,
-        me: NodeId,
-        resolver: SharedResolver,
-    ) -> Self {
+    /// Creates the service beside the leader's tasks of `scope`. It queries registries through `resolver`.
+    pub(crate) fn new(scope: &leader::Scope, resolver: SharedResolver, peers: Peers) -> Self {
         Self {
-            store,
-            consensus,
-            live,
-            me,
+            store: scope.store.clone(),
+            consensus: scope.consensus.clone(),
+            live: scope.live.clone(),
+            me: scope.node,
             resolver,
             departures: Arc::default(),
             networks: Arc::default(),
-            nodes: NodeChannels::default(),
-            monitor: ProblemMonitor::default(),
-            peers: None,
+            nodes: scope.nodes.clone(),
+            monitor: scope.monitor.clone(),
+            peers,
         }
-    }
-
-    pub(crate) fn with_nodes(mut self, nodes: NodeChannels) -> Self {
-        self.nodes = nodes;
-        self
-    }
-
-    pub(crate) fn with_monitor(mut self, monitor: ProblemMonitor, peers: Peers) -> Self {
-        (self.monitor, self.peers) = (monitor, Some(peers));
-        self
     }
 
     /// Returns what the stop guard needs to know of this leader.

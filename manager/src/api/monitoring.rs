@@ -48,7 +48,7 @@ impl Monitoring for Control {
         request: Request<wire::GetStatusRequest>,
     ) -> RpcResult<wire::GetStatusResponse> {
         // The client's wait also ends if the leader is only slow, which must not be reported as a lost quorum.
-        let reachable = lost_quorum::reachable_managers(&self.store, self.me, self.peers.as_ref());
+        let reachable = lost_quorum::reachable_managers(&self.store, self.me, &self.peers);
         let (quorum, reachable) = tokio::join!(self.store.read(), reachable);
         if quorum.is_ok() {
             return Err(Status::deadline_exceeded(
@@ -66,7 +66,7 @@ impl Monitoring for Control {
         &self,
         _: Request<wire::GetUsageRequest>,
     ) -> RpcResult<wire::GetUsageResponse> {
-        let measured = self.nodes.relay()?.container_usage().await;
+        let measured = self.nodes.relay().container_usage().await;
         let (state, mut response) = (self.store.stale(), wire::GetUsageResponse::default());
         for (node, containers) in measured {
             let of_node = response.nodes.entry(node.to_string()).or_default();

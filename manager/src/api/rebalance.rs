@@ -70,7 +70,7 @@ impl Control {
             Err(NoMove::NotNow(reason)) => return Err(Status::failed_precondition(reason)),
         };
         let reference = service.id.to_string();
-        let volumes = self.nodes.relay()?.anonymous_targets(&reference).await?;
+        let volumes = self.nodes.relay().anonymous_targets(&reference).await?;
         if let Some(path) = volumes.first() {
             return Ok(Some(format!("its image has a volume at {path}")));
         }

@@ -61,7 +61,7 @@ fn responses<T: 'static>(from_node: Response<Streaming<T>>) -> Response<BoxStrea
 
 impl Control {
     async fn relay_state(&self) -> Result<State, Status> {
-        Ok(self.nodes.relay()?.state().await)
+        Ok(self.nodes.relay().state().await)
     }
 
     async fn node_of(&self, task: &Task) -> Result<NodeTasksClient<Channel>, Status> {
@@ -300,7 +300,7 @@ impl TaskAccess for Control {
     ) -> RpcResult<wire::GetTaskStatsResponse> {
         let caller = Caller::of(&request);
         self.nodes
-            .relay()?
+            .relay()
             .task_stats(&caller, &request.get_ref().references)
             .await
             .map(Response::new)
@@ -313,7 +313,7 @@ impl TaskAccess for Control {
         let caller = Caller::of(&request);
         let warnings = self
             .nodes
-            .relay()?
+            .relay()
             .log_gaps(&caller, request.into_inner())
             .await?;
         Ok(Response::new(wire::ListLogGapsResponse { warnings }))

@@ -49,7 +49,7 @@ pub enum JoinRefused {
 }
 
 /// Returns the role that `secret` grants. The comparison takes constant time.
-pub fn role_of(secrets: &JoinSecrets, secret: &[u8]) -> Option<Role> {
+fn role_of(secrets: &JoinSecrets, secret: &[u8]) -> Option<Role> {
     let manager: Choice = secrets.manager.ct_eq(secret);
     let worker: Choice = secrets.worker.ct_eq(secret);
     if bool::from(manager) {
@@ -80,7 +80,7 @@ pub fn grant(cluster: &Cluster, secret: &[u8], node: NodeId) -> Result<Peer, Joi
 ///
 /// # Errors
 /// Fails if any of these checks fails.
-pub fn authorize_rejoin(
+pub(crate) fn authorize_rejoin(
     state: &State,
     cluster: &Cluster,
     (secret, former, csr): (&[u8], &[u8], &[u8]),

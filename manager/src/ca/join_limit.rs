@@ -25,7 +25,7 @@ use tonic::codegen::http::{Request, Response};
 use tonic::server::NamedService;
 
 /// Maximum size of a join request; most of it is the node's labels.
-pub const MAX_JOIN_REQUEST_BYTES: usize = 64 << 10;
+pub(crate) const MAX_JOIN_REQUEST_BYTES: usize = 64 << 10;
 /// Length of the gRPC message header.
 const PREFIX: usize = 5;
 /// Maximum number of requests handled concurrently.

@@ -14,10 +14,14 @@ mod sign;
 #[cfg(test)]
 mod tests;
 
-pub use join::{JoinRefused, authorize_rejoin, grant, new_secrets, role_of, token};
-pub use join_limit::{JoinLimiter, MAX_JOIN_REQUEST_BYTES};
+pub(crate) use join::authorize_rejoin;
+pub use join::{JoinRefused, grant, new_secrets, token};
+pub use join_limit::JoinLimiter;
+pub(crate) use join_limit::MAX_JOIN_REQUEST_BYTES;
 pub use rpc::CaService;
-pub use self_renewal::{SelfRenewalError, renew_own_certificate};
+pub use self_renewal::SelfRenewalError;
+pub(crate) use self_renewal::renew_own_certificate;
+pub(crate) use sign::make_next_root;
 pub(crate) use sign::sign_api_server;
-pub use sign::{CaError, make_next_root, make_root, sign};
+pub use sign::{CaError, make_root, sign};
 pub use skep_proto::channel::{BACKDATED, renewal};

@@ -42,7 +42,7 @@ pub enum SelfRenewalError {
 ///
 /// # Errors
 /// Fails if `state` does not list it as a manager, or does not know the root that signed its last certificate.
-pub fn renew_own_certificate(
+pub(crate) fn renew_own_certificate(
     state: &State,
     raft: RaftId,
     credentials: &Credentials,

@@ -58,7 +58,7 @@ pub fn make_root(cluster: ClusterId, now: SystemTime) -> Result<Authority, CaErr
 ///
 /// # Errors
 /// Fails if the system provides no randomness, or `present` is unusable.
-pub fn make_next_root(
+pub(crate) fn make_next_root(
     present: &Authority,
     cluster: ClusterId,
     now: SystemTime,

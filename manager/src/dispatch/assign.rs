@@ -39,7 +39,7 @@ pub fn assign(state: &State, node: NodeId, term: u64) -> Assignment {
 }
 
 /// Like [`assign`], for a caller that has cached the results of [`shared_view`].
-pub fn assign_by(
+pub(crate) fn assign_by(
     state: &State,
     node: NodeId,
     term: u64,
@@ -242,7 +242,7 @@ fn is_up(state: &State, node: NodeId) -> bool {
 
 /// Returns the view of a network that all nodes that are up share. Any other node gets a different view of its own
 /// tasks.
-pub fn shared_view(state: &State, network: &Network) -> NetworkView {
+pub(crate) fn shared_view(state: &State, network: &Network) -> NetworkView {
     network_view(state, network, None)
 }
 

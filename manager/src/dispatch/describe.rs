@@ -45,7 +45,7 @@ pub enum Described {
 }
 
 /// Commits a part of a node's description. Returns `false` on failure.
-pub async fn keep_part(dispatch: &Dispatch, node: NodeId, part: Described) -> bool {
+pub(crate) async fn keep_part(dispatch: &Dispatch, node: NodeId, part: Described) -> bool {
     match part {
         Described::Roots(roots) => keep_roots(dispatch, node, roots).await,
         Described::DiskFault(fault) => keep_disk_fault(dispatch, node, &fault).await,
@@ -126,7 +126,7 @@ pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[
 }
 
 /// Commits the list of a node's volumes.
-pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
+pub(crate) async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String]) -> bool {
     // Nodes create no volumes past the limit, but an operator can copy some in. The node's task reports must go on.
     if let Err(error) = skep_proto::validate::node_volumes(volumes) {
         tracing::warn!(node.id = %node, %error, "keeping the previous volume list of a node");
@@ -140,7 +140,7 @@ pub async fn keep_volumes(dispatch: &Dispatch, node: NodeId, volumes: &[String])
 }
 
 /// Commits the state of a node's network stack.
-pub async fn keep_network_health(
+pub(crate) async fn keep_network_health(
     dispatch: &Dispatch,
     node: NodeId,
     health: &NetworkHealth,

@@ -19,7 +19,7 @@ use crate::state::{Change, Entry, State};
 const MAX_ATTEMPTS: usize = 5;
 
 /// The guards are checked this often until the fault is due.
-pub const RECHECK: Duration = Duration::from_millis(50);
+pub(crate) const RECHECK: Duration = Duration::from_millis(50);
 
 /// Checks a drill's guards for one session until the fault is due, and withdraws the order if one fails.
 ///
@@ -40,7 +40,7 @@ impl Guard {
     }
 
     /// Whether a fault is pending, so that [`Self::order`] is to be called every [`RECHECK`].
-    pub fn is_armed(&self) -> bool {
+    pub(crate) fn is_armed(&self) -> bool {
         self.armed
     }
 
@@ -129,7 +129,7 @@ fn fault(state: &State, drill: &Drill) -> Option<Fault> {
 
 /// Commits a node's report on a drill: first that the fault is scheduled, later that it is undone. Ignores duplicates
 /// and drills of other nodes. If the commit fails, the node reports again in its next session.
-pub async fn commit_report(
+pub(crate) async fn commit_report(
     dispatch: Dispatch,
     node: NodeId,
     id: DrillId,

@@ -40,7 +40,7 @@ pub struct HandOver {
 
 impl HandOver {
     /// Forgets the observations of an earlier term.
-    pub fn begin_term(&mut self) {
+    pub(crate) fn begin_term(&mut self) {
         *self = Self {
             transferred: self.transferred,
             ..Self::default()

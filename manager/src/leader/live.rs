@@ -29,12 +29,12 @@ use crate::volumes::moves::calls::Transfers;
 
 /// How long a node with a disk fault stays up. It can neither stop a task nor report one that has exited, so only
 /// failover repairs its services.
-pub const DISK_FAULT_GRACE: Duration = Duration::from_secs(30);
+pub(crate) const DISK_FAULT_GRACE: Duration = Duration::from_secs(30);
 
 /// A live machine is heard from within this many heartbeat periods.
 const CLAIM_HEARTBEATS: u32 = 3;
 /// Time allowed for a restarting daemon to reconnect.
-pub const RESTART_GRACE: Duration = plan::RESTART_GRACE;
+pub(crate) const RESTART_GRACE: Duration = plan::RESTART_GRACE;
 
 /// A claim to another machine's session expires unless it is repeated within this time.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(15);
@@ -290,7 +290,7 @@ impl LiveState {
     /// Whether the machine at `from` may open a session of `node` at `now`, given the heartbeat period `heartbeat`. The
     /// caller polls until the result is known. Claims are stored per node, because the session may close and reopen
     /// meanwhile.
-    pub fn is_alone(
+    pub(crate) fn is_alone(
         &self,
         (node, from): (NodeId, IpAddr),
         now: Instant,
@@ -429,7 +429,7 @@ impl LiveState {
     }
 
     /// Returns the nodes on which another program uses a published port.
-    pub fn port_taken_on(&self, protocol: Protocol, port: u16) -> Vec<NodeId> {
+    pub(crate) fn port_taken_on(&self, protocol: Protocol, port: u16) -> Vec<NodeId> {
         let inner = self.inner();
         let taken =
             |(_, entry): &(&NodeId, &NodeLive)| entry.taken_ports.contains(&(protocol, port));
@@ -524,7 +524,7 @@ impl LiveState {
     }
 
     /// Closes every session. Workers reconnect immediately and receive the current settings.
-    pub fn open_anew(&self) {
+    pub(crate) fn open_anew(&self) {
         for entry in self.inner().nodes.values() {
             if let Some(open) = &entry.session {
                 open.ended.cancel();
@@ -589,7 +589,7 @@ impl LiveState {
     }
 
     /// Whether the node's last heartbeat reported a disk fault.
-    pub fn has_disk_fault(&self, node: NodeId) -> bool {
+    pub(crate) fn has_disk_fault(&self, node: NodeId) -> bool {
         let inner = self.inner();
         let entry = inner.nodes.get(&node);
         entry.is_some_and(|entry| entry.disk_deadline.is_some())

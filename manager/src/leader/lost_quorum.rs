@@ -36,13 +36,13 @@ const MAX_AGE: Duration = Duration::from_secs(24 * 3600);
 pub(crate) async fn reachable_managers(
     store: &RaftStore,
     me: NodeId,
-    peers: Option<&Peers>,
+    peers: &Peers,
 ) -> BTreeSet<NodeId> {
     let state = store.stale();
     let others = state.nodes().filter(|node| node.id != me);
     let calls = others.filter_map(|node| {
         let (id, address) = (node.id, node.manager.as_ref()?.address);
-        let peers = peers?.unshared();
+        let peers = peers.unshared();
         Some(async move { (id, connect_back::request(peers, address).await) })
     });
     let responses = join_all(Vec::from_iter(calls)).await.into_iter();
@@ -175,7 +175,7 @@ impl Announcer {
     async fn problem_to_send(&self, delay: Duration, lost: WallTime) -> Problem {
         sleep(delay).await;
         loop {
-            let reachable = reachable_managers(&self.store, self.node, Some(&self.peers)).await;
+            let reachable = reachable_managers(&self.store, self.node, &self.peers).await;
             if reachable.first() == Some(&self.node)
                 && let Ok(listing) = list(&self.store, reachable, lost).await
             {

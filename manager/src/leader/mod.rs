@@ -36,8 +36,9 @@ use notify::Notifier;
 use reports::ReportBatcher;
 
 pub use crate::leader_state::LeaderState;
+pub(crate) use live::RESTART_GRACE;
 pub(crate) use live::StartReport;
-pub use live::{LiveState, RESTART_GRACE, Session};
+pub use live::{LiveState, Session};
 
 /// A smaller step of the wall clock delays a scheduled job by no more than that.
 const MIN_CLOCK_STEP: Duration = Duration::from_millis(20);

@@ -61,7 +61,7 @@ pub struct AttachRequest {
 ///
 /// # Errors
 /// Says why not.
-pub fn check_attachable(network: &Network) -> Result<(), AttachError> {
+pub(crate) fn check_attachable(network: &Network) -> Result<(), AttachError> {
     match network.spec.attachable {
         true => Ok(()),
         false => Err(AttachError::NotAttachable(network.spec.name.clone())),
@@ -152,7 +152,12 @@ pub fn end(endpoint: &ContainerEndpoint) -> Change {
 }
 
 /// Whether all nodes of a network that are up have programmed this revision of it.
-pub fn is_programmed(state: &State, seen: &Liveness, network: NetworkId, revision: u64) -> bool {
+pub(crate) fn is_programmed(
+    state: &State,
+    seen: &Liveness,
+    network: NetworkId,
+    revision: u64,
+) -> bool {
     let mut nodes = waited_for(state, network).into_iter();
     nodes.all(|node| seen.acknowledged(node, network) >= revision)
 }

@@ -210,7 +210,7 @@ fn cannot_encrypt(state: &State, spec: &TaskSpec, node: &Node) -> Option<Unfit> 
 }
 
 /// Returns why a node cannot run tasks on encrypted networks, if so.
-pub fn lacks_encryption(node: &Node) -> Option<Unfit> {
+pub(crate) fn lacks_encryption(node: &Node) -> Option<Unfit> {
     (!node.description.network.wireguard).then_some(Unfit::NoWireguard)
 }
 

@@ -73,7 +73,8 @@ use routes::ProxyReports;
 use stop::Conditions;
 
 pub use affinity::check as check_affinity;
-pub use filter::{lacks_encryption, no_suitable_node, templated};
+pub(crate) use filter::lacks_encryption;
+pub use filter::{no_suitable_node, templated};
 pub(crate) use heard::LastHeard;
 pub use ids::Ids;
 pub use liveness::{Liveness, NodeLiveness, SessionState};

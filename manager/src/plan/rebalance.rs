@@ -18,8 +18,8 @@ use super::draft::Draft;
 use super::{filter, orchestrate};
 use crate::state::{Change, Serving, State};
 
-pub use moves::{MAX_MOVES, RebalanceScope, blocked, moves, obstacle};
 pub(crate) use moves::{NoMove, move_off};
+pub use moves::{RebalanceScope, blocked, moves, obstacle};
 
 /// How long a batch may take if the service has no progress deadline.
 const BATCH_DEADLINE: Duration = Duration::from_secs(10 * 60);

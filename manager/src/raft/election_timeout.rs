@@ -25,10 +25,10 @@ pub struct OutOfRange(Duration);
 
 impl ElectionTimeout {
     /// The lowest allowed value: one heartbeat every 33 ms.
-    pub const LEAST: Duration = Duration::from_millis(100);
+    pub(crate) const LEAST: Duration = Duration::from_millis(100);
     /// The highest allowed value. A new leader is elected within twice the maximum timeout, 6.7 s; a command retries
     /// for 15 s, and a single manager may take 10 s to become the leader after it starts.
-    pub const MOST: Duration = Duration::from_secs(2);
+    pub(crate) const MOST: Duration = Duration::from_secs(2);
 
     /// # Errors
     /// Fails if the timeout is outside the allowed range.

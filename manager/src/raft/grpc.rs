@@ -222,7 +222,7 @@ impl RaftService {
     }
 
     /// Returns the server with its message size limits, for a router.
-    pub fn into_server(self) -> RaftServer<Self> {
+    pub(crate) fn into_server(self) -> RaftServer<Self> {
         RaftServer::new(self)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES)

@@ -179,7 +179,8 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Returns the number of voters that the leader reaches; 1 on a follower.
-    pub fn alive_members(&self) -> usize {
+    #[cfg(test)]
+    pub(crate) fn alive_members(&self) -> usize {
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         let voters = metrics.membership_config.voter_ids().collect();
@@ -197,7 +198,7 @@ impl<S: Replicated> Consensus<S> {
     ///
     /// # Errors
     /// Fails if this manager is not the leader, or the change is not confirmed.
-    pub async fn add_learner(&self, target: &Target) -> Result<(), MembershipError> {
+    pub(crate) async fn add_learner(&self, target: &Target) -> Result<(), MembershipError> {
         let peer = Peer {
             address: target.address.clone(),
         };
@@ -226,7 +227,11 @@ impl<S: Replicated> Consensus<S> {
     ///
     /// # Errors
     /// The same as for `promote`.
-    pub async fn promote_within(&self, id: u64, bound: Duration) -> Result<(), MembershipError> {
+    pub(crate) async fn promote_within(
+        &self,
+        id: u64,
+        bound: Duration,
+    ) -> Result<(), MembershipError> {
         // A newly added learner appears in the membership a moment later.
         let started = Instant::now();
         while !self.members().iter().any(|(member, _)| member.id == id) {
@@ -290,7 +295,7 @@ impl<S: Replicated> Consensus<S> {
     ///
     /// # Errors
     /// Fails if this manager is not the leader, or no other takes over in time.
-    pub async fn transfer_leader(&self, to: Option<u64>) -> Result<Target, MembershipError> {
+    pub(crate) async fn transfer_leader(&self, to: Option<u64>) -> Result<Target, MembershipError> {
         let mut leadership = self.0.leadership.clone();
         let now = leadership.borrow().clone();
         if !now.own {
@@ -315,7 +320,7 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Whether a majority of the voters is reachable. Meaningful only on the leader.
-    pub fn majority_answers(&self) -> bool {
+    pub(crate) fn majority_answers(&self) -> bool {
         majority_answers(self.0.id, &self.0.raft, self.0.timers.alive_window())
     }
 
@@ -334,7 +339,7 @@ impl<S: Replicated> Consensus<S> {
     /// # Errors
     /// [`MembershipError::LosesQuorum`] with the number that responded, after 2 s or two election timeouts. Also fails
     /// if this manager is not the leader.
-    pub async fn roll_call(
+    pub(crate) async fn roll_call(
         &self,
         edit: impl Fn(&mut BTreeSet<u64>),
     ) -> Result<(), MembershipError> {

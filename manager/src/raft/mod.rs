@@ -42,7 +42,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::Raft;
-use openraft::async_runtime::WatchReceiver;
 use tokio::runtime::{Handle, Runtime};
 use tokio::sync::watch;
 
@@ -52,7 +51,9 @@ pub use log::{LogError, NoSpace};
 pub use machine::{CodecFailure, Published, Replicated};
 pub use members::{MembershipError, Voting};
 pub use open::{Config, OpenError, has_log};
-pub use propose::{MAX_ENTRY_LEN, ProposeError, Proposed};
+#[cfg(test)]
+pub(crate) use propose::MAX_ENTRY_LEN;
+pub use propose::{ProposeError, Proposed};
 pub use read::ReadError;
 pub use transport::{Call, ChunkStream, Inbound, Lane, Target, Transport, TransportError};
 pub use vault::{Vault, VaultError};
@@ -174,7 +175,10 @@ impl<S: Replicated> Consensus<S> {
     }
 
     /// Whether this manager has initialized or joined a cluster.
-    pub fn is_initialized(&self) -> bool {
+    #[cfg(test)]
+    pub(crate) fn is_initialized(&self) -> bool {
+        use openraft::async_runtime::WatchReceiver;
+
         let metrics = self.0.raft.metrics();
         let metrics = metrics.borrow_watched();
         metrics.last_log_index.is_some() || metrics.last_applied.is_some()

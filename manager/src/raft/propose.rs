@@ -14,7 +14,7 @@ use super::transport::Target;
 use super::types::{Command, Types};
 
 /// Maximum size of an entry in bytes.
-pub const MAX_ENTRY_LEN: usize = skep_proto::limits::CHANGE.max;
+pub(crate) const MAX_ENTRY_LEN: usize = skep_proto::limits::CHANGE.max;
 /// Timeout for a proposal: longer than detecting a lost leader and electing the next.
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a new leader may need for its first acknowledgement by a quorum.

@@ -39,7 +39,7 @@ impl<S: Replicated> Consensus<S> {
     ///
     /// # Errors
     /// Fails if no leader with a quorum responds, or Raft has stopped on this manager.
-    pub async fn read_index(&self) -> Result<Published<S>, ReadError> {
+    pub(crate) async fn read_index(&self) -> Result<Published<S>, ReadError> {
         let started = Instant::now();
         let timers = &self.0.timers;
         // A long election timeout indicates distant or slow managers, and so slow responses.

@@ -26,7 +26,7 @@ impl<S: Replicated> Consensus<S> {
     ///
     /// # Errors
     /// Fails if another daemon uses the directory, or its content is corrupt.
-    pub async fn salvage(config: Config) -> Result<Published<S>, OpenError> {
+    pub(crate) async fn salvage(config: Config) -> Result<Published<S>, OpenError> {
         let dir = config.dir.clone();
         let disk = blocking(move || RealDisk::open(&dir)).await;
         let disk = disk.map_err(config.io("open the raft directory"))?;

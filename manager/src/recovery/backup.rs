@@ -45,13 +45,6 @@ impl Backup {
         self.published.state.cluster().map(AsRef::as_ref)
     }
 
-    /// Returns the ports at which the nodes reached its managers.
-    pub fn control_ports(&self) -> std::collections::BTreeSet<u16> {
-        let managers = self.published.state.managers();
-        let ports = managers.filter_map(|node| Some(node.manager.as_ref()?.address.port()));
-        ports.collect()
-    }
-
     /// Returns the access tokens that a restore makes valid, including any that were removed since.
     pub fn tokens(&self) -> impl Iterator<Item = &skep_proto::token::Token> {
         let (now, tokens) = (

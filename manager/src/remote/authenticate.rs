@@ -52,7 +52,7 @@ pub enum AuthError {
 ///
 /// # Errors
 /// Fails with the reason why the token is invalid.
-pub fn verify_token(
+pub(crate) fn verify_token(
     state: &State,
     shown: &AccessToken,
     now: WallTime,

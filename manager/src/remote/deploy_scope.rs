@@ -120,7 +120,7 @@ fn fits(bounds: &DeployScope, image: &ImageRef) -> Result<(), BoundsError> {
 ///
 /// # Errors
 /// Fails with the change that is not allowed.
-pub fn check_job(
+pub(crate) fn check_job(
     bounds: &DeployScope,
     state: &State,
     new: &ServiceSpec,
@@ -161,7 +161,7 @@ fn allowed(bounds: &DeployScope) -> String {
 ///
 /// # Errors
 /// Fails if the digest could be that of any image.
-pub fn check_digest(
+pub(crate) fn check_digest(
     bounds: &DeployScope,
     state: &State,
     new: &ServiceSpec,

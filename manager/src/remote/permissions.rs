@@ -5,7 +5,7 @@ use skep_proto::token::TokenRole;
 pub use crate::api::{CALLS, Permission};
 
 /// The calls of a stack token. The handler of each confines it with `Access`.
-pub const STACK_CALLS: &[&str] = &[
+pub(crate) const STACK_CALLS: &[&str] = &[
     "/skep.v1.Builds/Build",
     "/skep.v1.Control/CheckChanges",
     "/skep.v1.Control/ChangeRollout",
@@ -48,7 +48,7 @@ pub const STACK_CALLS: &[&str] = &[
 ];
 
 /// Returns the permission that a call requires, or `None` if it is not available remotely.
-pub fn permission_of(call: &str) -> Option<Permission> {
+pub(crate) fn permission_of(call: &str) -> Option<Permission> {
     let known = CALLS.iter().find(|(known, _)| *known == call);
     known.map(|(_, may)| *may)
 }

@@ -21,7 +21,7 @@ const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 type Invalidated = Pin<Box<dyn Future<Output = Status> + Send>>;
 
 /// Wraps a response so that it ends with an error when the token becomes invalid.
-pub fn guard_response(
+pub(crate) fn guard_response(
     store: RaftStore,
     token: TokenId,
     response: Response<Body>,
@@ -48,7 +48,7 @@ pub fn guard_response(
 
 /// Wraps a request body so that it fails when the token becomes invalid: a call started earlier can send nothing
 /// afterwards.
-pub fn guard_request(store: RaftStore, token: TokenId, request: Body) -> Body {
+pub(crate) fn guard_request(store: RaftStore, token: TokenId, request: Body) -> Body {
     let gone: Invalidated = Box::pin(until_invalid(store, token));
     let begun = Some((BodyStream::new(request), gone));
     let frames = futures_util::stream::unfold(begun, |state| async move {

@@ -44,7 +44,7 @@ impl ScalingCalls {
     pub(crate) async fn sample_cpu(&self) -> Result<Output, Status> {
         let mut sampler = self.sampler.lock().await;
         let usage = sampler
-            .sample(self.nodes.relay()?, &self.store.stale())
+            .sample(self.nodes.relay(), &self.store.stale())
             .await;
         Ok(Output::CpuUsage(usage))
     }
@@ -133,7 +133,7 @@ async fn with_image_volumes(
     services: Vec<ServiceId>,
 ) -> Vec<(ServiceId, String)> {
     let inspect = |id: ServiceId| async move {
-        let targets = async { nodes.relay()?.anonymous_targets(&id.to_string()).await };
+        let targets = async { nodes.relay().anonymous_targets(&id.to_string()).await };
         match targets.await {
             Ok(paths) => Some((id, format!("its image has a volume at {}", paths.first()?))),
             Err(status) => Some((id, status.message().to_owned())),

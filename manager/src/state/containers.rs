@@ -10,7 +10,7 @@ use super::{Holder, State};
 
 impl State {
     /// Returns the endpoint that holds an address, also if it has ended.
-    pub fn container_at(
+    pub(crate) fn container_at(
         &self,
         network: NetworkId,
         address: Ipv4Addr,
@@ -29,7 +29,10 @@ impl State {
     }
 
     /// Returns the endpoints of a node's containers.
-    pub fn containers_of(&self, node: NodeId) -> impl Iterator<Item = &Arc<ContainerEndpoint>> {
+    pub(crate) fn containers_of(
+        &self,
+        node: NodeId,
+    ) -> impl Iterator<Item = &Arc<ContainerEndpoint>> {
         let first = (node, NetworkId::new(0), Ipv4Addr::UNSPECIFIED);
         let last = (node, NetworkId::new(u128::MAX), Ipv4Addr::BROADCAST);
         let keys = self.index.containers_by_node.range(first..=last);

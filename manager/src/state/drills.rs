@@ -10,7 +10,7 @@ use skep_proto::time::ClusterTime;
 use super::State;
 
 /// Number of drills kept per kind; the oldest are removed first.
-pub const DRILLS_KEPT: usize = 16;
+pub(crate) const DRILLS_KEPT: usize = 16;
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
 
@@ -26,12 +26,12 @@ impl State {
     }
 
     /// Returns the drill that is running at `now`.
-    pub fn drill_at(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
+    pub(crate) fn drill_at(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drills.values().find(|drill| drill.runs(now))
     }
 
     /// Returns the drill that blocks new drills at `now`.
-    pub fn drill_before(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
+    pub(crate) fn drill_before(&self, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drills.values().find(|drill| drill.blocks(now))
     }
 
@@ -50,7 +50,7 @@ impl State {
     }
 
     /// Returns the drill that `node` must carry out at `now`.
-    pub fn drill_of(&self, node: NodeId, now: ClusterTime) -> Option<&Arc<Drill>> {
+    pub(crate) fn drill_of(&self, node: NodeId, now: ClusterTime) -> Option<&Arc<Drill>> {
         self.drill_at(now)
             .filter(|drill| drill.node == node && drill.should_send(now))
     }

@@ -162,7 +162,7 @@ impl State {
 
     /// Whether `revision` lies between the last event that a restored state had and the restore. A reader that got
     /// there may have seen events that this cluster does not have.
-    pub fn lost_in_restore(&self, revision: u64) -> bool {
+    pub(crate) fn lost_in_restore(&self, revision: u64) -> bool {
         let kept = &self.journal.kept;
         let next = kept.get_next(&(revision, 0)).map(|(_, (event, _))| event);
         let restores = |event: &Arc<Event>| {

@@ -61,7 +61,7 @@ impl State {
 
     /// Returns the services that use a file and are not removed, ascending by id. The current spec counts, as do an
     /// update's rollback target and the spec of any active task.
-    pub fn users_of_file(&self, id: FileId) -> impl Iterator<Item = &Arc<Service>> {
+    pub(crate) fn users_of_file(&self, id: FileId) -> impl Iterator<Item = &Arc<Service>> {
         let names = move |spec: &TaskSpec| uses(spec).any(|(used, _)| used == id);
         self.all_users(id)
             .filter(move |service| service.removed.is_none() && self.may_run(service, names))

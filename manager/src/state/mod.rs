@@ -69,7 +69,7 @@ pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use conditions::UpdateCondition;
-pub use drills::DRILLS_KEPT;
+pub(crate) use drills::DRILLS_KEPT;
 pub use encryption::EncryptionSetting;
 pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
@@ -79,7 +79,6 @@ pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
 pub use patch::ServicePatch;
 pub(crate) use problem::{Problem, ProblemKey, Severity};
-pub use removals::REMOVALS_KEPT;
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, RouteOperation};
 pub use serving::NodeCondition;
@@ -92,13 +91,13 @@ pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
 pub use webhooks::WebhookChange;
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.
-pub const MAX_IMAGE_NAMES: usize = 1000;
+pub(crate) const MAX_IMAGE_NAMES: usize = 1000;
 /// How long a retried request gets its original answer.
-pub const REQUESTS_KEPT: std::time::Duration = std::time::Duration::from_secs(600);
+pub(crate) const REQUESTS_KEPT: std::time::Duration = std::time::Duration::from_secs(600);
 /// Number of failures remembered per service and node. This many within five minutes rank the node last.
-pub const FAILURES_KEPT: usize = 5;
+pub(crate) const FAILURES_KEPT: usize = 5;
 /// A task that fails after this long does not count as a consecutive failure.
-pub const STEADY_AFTER: std::time::Duration = std::time::Duration::from_secs(60);
+pub(crate) const STEADY_AFTER: std::time::Duration = std::time::Duration::from_secs(60);
 /// Number of restarts remembered per slot. Higher counts within a window cannot be distinguished.
 pub const RESTARTS_KEPT: usize = 1024;
 

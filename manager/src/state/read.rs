@@ -84,7 +84,7 @@ impl State {
     }
 
     /// Returns all nodes that apply the log: managers, and nodes being promoted or demoted.
-    pub fn voices(&self) -> impl Iterator<Item = &Arc<Node>> {
+    pub(crate) fn voices(&self) -> impl Iterator<Item = &Arc<Node>> {
         let voice = |node: &&Arc<Node>| node.spec.role == Role::Manager || node.manager.is_some();
         self.nodes.values().filter(voice)
     }
@@ -110,7 +110,7 @@ impl State {
     }
 
     /// Returns the nodes without a node number, ascending by id.
-    pub fn unnumbered_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
+    pub(crate) fn unnumbered_nodes(&self) -> impl Iterator<Item = &Arc<Node>> {
         let lacking = self.nodes.len().saturating_sub(self.index.numbers.len());
         self.nodes
             .values()
@@ -119,7 +119,7 @@ impl State {
     }
 
     /// Nodes that have no address on ingress, ascending by id.
-    pub fn nodes_without_gateway(&self) -> impl Iterator<Item = NodeId> + '_ {
+    pub(crate) fn nodes_without_gateway(&self) -> impl Iterator<Item = NodeId> + '_ {
         let mut given = self.gateways.keys().peekable();
         let without = self
             .nodes
@@ -154,7 +154,7 @@ impl State {
     }
 
     /// Returns the service whose pre-update job is `job`.
-    pub fn updated_after(&self, job: &Service) -> Option<&Arc<Service>> {
+    pub(crate) fn updated_after(&self, job: &Service) -> Option<&Arc<Service>> {
         let name = job.spec.name.strip_suffix(PreUpdateJob::SUFFIX)?;
         let before = |of: &Service| of.update.as_ref()?.before;
         let found = self.service_named(name);
@@ -218,7 +218,10 @@ impl State {
 
     /// Returns the services that use a network, ascending by id, by the rules of `users_of_file`, plus removed services
     /// until they are deleted. Finished tasks may outlive their networks.
-    pub fn users_of_network(&self, network: NetworkId) -> impl Iterator<Item = &Arc<Service>> {
+    pub(crate) fn users_of_network(
+        &self,
+        network: NetworkId,
+    ) -> impl Iterator<Item = &Arc<Service>> {
         self.services_on(network)
             .filter(move |service| self.is_on(service, network))
     }
@@ -230,7 +233,7 @@ impl State {
     }
 
     /// Returns the services that hold this published port, with their publish mode.
-    pub fn port_holders(
+    pub(crate) fn port_holders(
         &self,
         protocol: Protocol,
         port: u16,
@@ -316,7 +319,11 @@ impl State {
     }
 
     /// Returns the slots of a service that have a task, ascending from `first`.
-    pub fn slots_from(&self, service: ServiceId, first: Slot) -> impl Iterator<Item = Slot> + '_ {
+    pub(crate) fn slots_from(
+        &self,
+        service: ServiceId,
+        first: Slot,
+    ) -> impl Iterator<Item = Slot> + '_ {
         let range = (service, first, MIN_ID)..=(service, LAST_SLOT, MAX_ID);
         self.index.by_service.range(range).map(|(_, slot, _)| *slot)
     }
@@ -340,7 +347,7 @@ impl State {
     }
 
     /// Returns the global services, including removed ones, ascending by id.
-    pub fn global_services(&self) -> impl Iterator<Item = &Arc<Service>> {
+    pub(crate) fn global_services(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.index
             .global
             .iter()
@@ -376,7 +383,7 @@ impl State {
     }
 
     /// Returns the tasks that should stop but must be drained before they get the stop signal.
-    pub fn draining(&self) -> impl Iterator<Item = &Arc<Task>> {
+    pub(crate) fn draining(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.index.draining.iter().filter_map(|id| self.task(*id))
     }
 
@@ -432,7 +439,7 @@ impl State {
     }
 
     /// The network with this VXLAN identifier.
-    pub fn network_numbered(&self, vni: u32) -> Option<NetworkId> {
+    pub(crate) fn network_numbered(&self, vni: u32) -> Option<NetworkId> {
         self.index.vnis.get(&vni).copied()
     }
 
@@ -447,7 +454,7 @@ impl State {
     }
 
     /// Returns the addresses held on a network, ascending from `from`.
-    pub fn addresses_from(
+    pub(crate) fn addresses_from(
         &self,
         network: NetworkId,
         from: Ipv4Addr,
@@ -485,14 +492,14 @@ impl State {
     }
 
     /// Like [`State::marks`], but only those after `last`, ascending.
-    pub fn marks_after(&self, last: Option<Mark>) -> impl Iterator<Item = (Mark, u64)> + '_ {
+    pub(crate) fn marks_after(&self, last: Option<Mark>) -> impl Iterator<Item = (Mark, u64)> + '_ {
         let from = last.map_or(Bound::Unbounded, Bound::Excluded);
         let marks = self.marks.range((from, Bound::Unbounded));
         marks.map(|(mark, index)| (*mark, *index))
     }
 
     /// Returns the greatest possible slot mark of a service.
-    pub fn last_slot_mark(service: ServiceId) -> Mark {
+    pub(crate) fn last_slot_mark(service: ServiceId) -> Mark {
         Mark::Slot(service, LAST_SLOT)
     }
 }

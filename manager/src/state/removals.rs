@@ -9,7 +9,7 @@ use skep_proto::ids::NodeId;
 use super::State;
 
 /// Number of removed nodes remembered; the oldest are forgotten first.
-pub const REMOVALS_KEPT: usize = 1024;
+const REMOVALS_KEPT: usize = 1024;
 
 impl State {
     /// Whether a node was removed from this cluster.

@@ -126,7 +126,7 @@ pub(crate) enum StackRecord {
 pub struct StackChange(pub(crate) StackRecord);
 
 impl StackRecord {
-    pub fn into_operation(self) -> super::Operation {
+    pub(crate) fn into_operation(self) -> super::Operation {
         super::Operation::Stack(StackChange(self))
     }
 }

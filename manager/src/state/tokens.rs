@@ -19,7 +19,7 @@ impl State {
     }
 
     /// The token of this name.
-    pub fn token_named(&self, name: &str) -> Option<&Arc<StoredToken>> {
+    pub(crate) fn token_named(&self, name: &str) -> Option<&Arc<StoredToken>> {
         let id = self.index.token_names.get(name)?;
         self.tokens.get(id)
     }

@@ -41,7 +41,7 @@ impl<R> Merge<R> {
     }
 
     /// Marks a source as having no more older lines, or as ended.
-    pub fn caught_up(&mut self, number: u32) {
+    pub(crate) fn caught_up(&mut self, number: u32) {
         if let Some(source) = self.sources.get_mut(&number) {
             source.caught_up = true;
         }

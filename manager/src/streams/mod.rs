@@ -96,23 +96,22 @@ impl Relay {
     }
 }
 
-/// Opens the leader's channels to nodes. The default value reaches none.
-#[derive(Clone, Default)]
-pub(crate) struct NodeChannels(Option<Relay>);
+/// Opens the leader's channels to nodes.
+#[derive(Clone)]
+pub(crate) struct NodeChannels(Relay);
 
 impl NodeChannels {
     pub(crate) fn new(relay: Relay) -> Self {
-        Self(Some(relay))
+        Self(relay)
     }
 
-    pub(crate) fn relay(&self) -> Result<&Relay, Status> {
-        let relay = self.0.as_ref();
-        relay.ok_or_else(|| Status::unavailable("this manager cannot call nodes"))
+    pub(crate) fn relay(&self) -> &Relay {
+        &self.0
     }
 
     /// Fails with `Unavailable`, whatever the cause.
     pub(crate) async fn open(&self, id: NodeId) -> Result<Channel, Status> {
-        let relay = self.relay()?;
+        let relay = self.relay();
         let node = relay.store.stale().node(id).cloned();
         let node = node.ok_or_else(|| Status::unavailable(format!("node {id} was removed")))?;
         let channel = relay.channel(&node).await;

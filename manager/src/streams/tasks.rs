@@ -26,7 +26,7 @@ pub struct Selection {
 
 impl Selection {
     /// Fails with the first reference that matches nothing.
-    pub fn require_known(&self) -> Result<(), Status> {
+    pub(crate) fn require_known(&self) -> Result<(), Status> {
         self.unknown
             .first()
             .map_or(Ok(()), |(_, error)| Err(error.clone()))
@@ -114,7 +114,7 @@ fn of_service(state: &State, service: &Service) -> Vec<Arc<Task>> {
 /// Removes finished tasks, oldest first, until at most `max` tasks remain, and returns the removed ones.
 ///
 /// Each slot keeps a task history, so after a few updates most tasks of a service are finished.
-pub fn leave_out(tasks: &mut Vec<Arc<Task>>, max: usize) -> BTreeSet<TaskId> {
+pub(crate) fn leave_out(tasks: &mut Vec<Arc<Task>>, max: usize) -> BTreeSet<TaskId> {
     let surplus = tasks.len().saturating_sub(max);
     let ended = tasks.iter().filter(|task| task.status.state.ended());
     let mut ended: Vec<_> = ended.map(|task| (task.created, task.id)).collect();
@@ -138,7 +138,7 @@ pub fn name(state: &State, task: &Task) -> String {
 }
 
 /// Whether a task has, or has had, a container whose log can be read.
-pub fn has_run(task: &Task) -> bool {
+pub(crate) fn has_run(task: &Task) -> bool {
     task.node.is_some()
         && (task.status.state >= TaskState::Starting
             && !matches!(task.status.state, TaskState::Rejected | TaskState::Remove))

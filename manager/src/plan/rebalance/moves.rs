@@ -18,7 +18,7 @@ use crate::plan::stop;
 use crate::state::{Serving, State};
 
 /// Maximum number of moves of one service in one rebalance. They are stored with the service.
-pub const MAX_MOVES: usize = 1000;
+const MAX_MOVES: usize = 1000;
 
 /// What a rebalance evens out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -263,7 +263,7 @@ impl<'a> Sites<'a> {
     }
 
     /// Its routes whose host, path or HTTPS `after` does not have, not even hidden. Those of a removed service go anyway.
-    pub fn withdrawn_in(&self, after: &Sites<'_>) -> Vec<&(Owner<'a>, Route)> {
+    pub(crate) fn withdrawn_in(&self, after: &Sites<'_>) -> Vec<&(Owner<'a>, Route)> {
         let served = after.routes.iter().map(|(_, route)| route);
         let kept = served.chain(after.hidden.iter().map(|(_, route, _)| route));
         let secure = kept.clone().filter(|route| route.tls.is_some());
@@ -283,7 +283,7 @@ impl<'a> Sites<'a> {
     }
 
     /// Names its routes that go on in `after` with another service, without a restriction, or without their authentication service.
-    pub fn changes_in(&self, state: &State, after: &Sites<'_>) -> Vec<String> {
+    pub(crate) fn changes_in(&self, state: &State, after: &Sites<'_>) -> Vec<String> {
         let key = |route: &Route| {
             (
                 route.host.clone(),
@@ -429,7 +429,7 @@ impl<'a> Sites<'a> {
     }
 
     /// Says why each hidden route gets no requests.
-    pub fn hidden_warnings(&self) -> impl Iterator<Item = (Owner<'a>, String)> {
+    pub(crate) fn hidden_warnings(&self) -> impl Iterator<Item = (Owner<'a>, String)> {
         self.hidden.iter().map(|(owner, route, other)| {
             let why = format!(
                 "{} gets no requests: a router of service {other} has a higher priority",

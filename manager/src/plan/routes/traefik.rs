@@ -56,7 +56,7 @@ impl Ranked {
     }
 
     /// Whether Traefik gives it all requests of `other`.
-    pub fn outranks(&self, other: &Self) -> bool {
+    pub(crate) fn outranks(&self, other: &Self) -> bool {
         let wide = &self.route;
         let narrow = &other.route;
         let covers = if wide.exact {

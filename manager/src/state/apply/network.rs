@@ -29,7 +29,7 @@ impl State {
     }
 
     /// Returns whether a network exists and is encrypted.
-    pub fn is_encrypted(&self, id: NetworkId) -> bool {
+    pub(crate) fn is_encrypted(&self, id: NetworkId) -> bool {
         self.network(id)
             .is_some_and(|network| network.spec.encrypted)
     }

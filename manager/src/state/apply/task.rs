@@ -432,7 +432,7 @@ impl State {
 impl State {
     /// Returns the number of consecutive failures of this task's spec in its slot, including this task. Returns 0 if it
     /// did not fail, or failed only after `STEADY_AFTER`.
-    pub fn failures_in_row(&self, task: &Task) -> u32 {
+    pub(crate) fn failures_in_row(&self, task: &Task) -> u32 {
         let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
         let started = task.start_at.unwrap_or(task.created);
         let ended = self.times(task.id).ended;

@@ -57,12 +57,12 @@ impl<'a> Definitions<'a> {
         }
     }
 
-    pub fn take_lookups(&self) -> BTreeSet<String> {
+    pub(crate) fn take_lookups(&self) -> BTreeSet<String> {
         self.lookups.take()
     }
 
     /// Returns the service that defines one of Traefik's services, and its port.
-    pub fn find_service(&self, name: &str) -> Option<(&'a str, u16)> {
+    pub(crate) fn find_service(&self, name: &str) -> Option<(&'a str, u16)> {
         let name = without_provider(name);
         self.lookups
             .borrow_mut()
