@@ -96,11 +96,6 @@ impl DockerFields {
         self.take(key, Value::as_i64)
     }
 
-    /// Takes a positive integer; Docker uses zero for "not set".
-    pub fn positive(&mut self, key: &str) -> Option<i64> {
-        self.number(key).filter(|number| *number > 0)
-    }
-
     /// Takes any number, as text.
     pub fn fraction(&mut self, key: &str) -> Option<String> {
         self.take(key, |value| value.is_number().then(|| value.to_string()))

@@ -128,7 +128,7 @@ pub fn check_unicast(address: IpAddr) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Fails with a list of the candidates if there is not exactly one.
-pub fn of_interface(name: &str, all: &[Candidate]) -> anyhow::Result<IpAddr> {
+pub(crate) fn of_interface(name: &str, all: &[Candidate]) -> anyhow::Result<IpAddr> {
     let own = all.iter().filter(|each| each.interface == name);
     let own: Vec<Candidate> = own.cloned().collect();
     if own.is_empty() {

@@ -359,7 +359,10 @@ fn host_gateway_and_ip_ranges_are_read_and_written() {
     let mut json = full();
     json["TaskTemplate"]["ContainerSpec"]["Hosts"] = json!(["host-gateway node"]);
     let (spec, _) = read(json.clone(), None, NEWEST).unwrap();
-    assert_eq!(spec.task.container.hosts[0].0, "node");
+    assert_eq!(
+        spec.task.container.hosts,
+        [("node".to_owned(), skep_proto::spec::host::GATEWAY)]
+    );
     assert_eq!(written(&spec), json);
     let range = json!({"Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25"});
     let spec = network(json!({"Driver": "overlay", "IPAM": {"Config": [range]}})).unwrap();
