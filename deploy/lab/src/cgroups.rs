@@ -3,11 +3,14 @@
 //! They give each daemon its own subtree, and let `down` find every process of a lab by name alone. No limits are set,
 //! and no process outside the lab is moved.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use procfs_core::FromRead;
+use procfs_core::process::MountInfos;
 use serde::{Deserialize, Serialize};
 
 use super::error::LabError;
@@ -57,9 +60,8 @@ impl Hierarchy {
 
 /// Returns the writable cgroup hierarchies of the host.
 pub(crate) fn mounted() -> Result<Vec<Hierarchy>, LabError> {
-    let text =
-        fs::read_to_string("/proc/self/mountinfo").map_err(LabError::io("read the mounts"))?;
-    let found = parse(&text);
+    let mounts = MountInfos::from_file("/proc/self/mountinfo").map_err(io::Error::other);
+    let found = hierarchies(mounts.map_err(LabError::io("read the mounts"))?);
     if !found.is_empty() {
         return Ok(found);
     }
@@ -69,28 +71,19 @@ pub(crate) fn mounted() -> Result<Vec<Hierarchy>, LabError> {
     })
 }
 
-/// Parses `mountinfo` (see proc(5)). A hierarchy that is mounted twice counts once.
-pub(crate) fn parse(mountinfo: &str) -> Vec<Hierarchy> {
+/// A hierarchy that is mounted twice counts once.
+fn hierarchies(mounts: MountInfos) -> Vec<Hierarchy> {
     let mut found: Vec<Hierarchy> = Vec::new();
-    for line in mountinfo.lines() {
-        let Some((left, right)) = line.split_once(" - ") else {
-            continue;
-        };
-        let (left, right): (Vec<&str>, Vec<&str>) =
-            (left.split(' ').collect(), right.split(' ').collect());
-        let (Some(mount), Some(flags)) = (left.get(4), left.get(5)) else {
-            continue;
-        };
-        let options = right.get(2).copied().unwrap_or_default();
-        let kind = match right.first() {
-            Some(&"cgroup") => Version::V1(naming(options)),
-            Some(&"cgroup2") => Version::V2,
+    for mount in mounts {
+        let kind = match mount.fs_type.as_str() {
+            "cgroup" => Version::V1(naming(&mount.super_options)),
+            "cgroup2" => Version::V2,
             _ => continue,
         };
-        let writable = flags.split(',').any(|f| f == "rw");
+        let writable = mount.mount_options.contains_key("rw");
         if writable && !found.iter().any(|h| h.kind == kind) {
             found.push(Hierarchy {
-                mount: mount.into(),
+                mount: mount.mount_point,
                 kind,
             });
         }
@@ -99,7 +92,7 @@ pub(crate) fn parse(mountinfo: &str) -> Vec<Hierarchy> {
 }
 
 /// Returns the v1 superblock options that identify the hierarchy.
-fn naming(options: &str) -> String {
+fn naming(options: &HashMap<String, Option<String>>) -> String {
     let others = [
         "rw",
         "ro",
@@ -108,11 +101,18 @@ fn naming(options: &str) -> String {
         "clone_children",
         "cpuset_v2_mode",
         "favordynmods",
+        "release_agent",
     ];
-    let kept: Vec<&str> = options
-        .split(',')
-        .filter(|o| !others.contains(o) && !o.starts_with("release_agent="))
+    let mut kept: Vec<String> = options
+        .iter()
+        .filter(|(name, _)| !others.contains(&name.as_str()))
+        .map(|(name, value)| match value {
+            Some(value) => format!("{name}={value}"),
+            None => name.clone(),
+        })
         .collect();
+    kept.sort();
+
     if kept.iter().all(|o| o.starts_with("name=")) {
         return format!("none,{}", kept.join(","));
     }
@@ -315,7 +315,8 @@ mod tests {
                 kind: kind.clone(),
             })
             .collect();
-        assert_eq!(parse(mountinfo), expected);
+        let mounts = MountInfos::from_read(mountinfo.as_bytes()).unwrap();
+        assert_eq!(hierarchies(mounts), expected);
     }
 
     #[test]

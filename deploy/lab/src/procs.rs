@@ -4,6 +4,8 @@ use std::fs;
 use std::io;
 use std::time::{Duration, Instant};
 
+use procfs_core::FromRead;
+use procfs_core::process::Stat;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -21,12 +23,13 @@ impl Proc {
     pub(crate) fn of(pid: i32) -> io::Result<Self> {
         Ok(Self {
             pid,
-            started: stat(pid)?.1,
+            started: stat(pid)?.starttime,
         })
     }
 
     pub(crate) fn is_alive(self) -> bool {
-        matches!(stat(self.pid), Ok((state, started)) if started == self.started && !"ZX".contains(state))
+        stat(self.pid)
+            .is_ok_and(|stat| stat.starttime == self.started && !"ZX".contains(stat.state))
     }
 
     /// Sends SIGKILL and waits for the exit. Succeeds if the process has already exited.
@@ -59,20 +62,9 @@ impl Proc {
     }
 }
 
-/// Reads the state letter and start time from `/proc/PID/stat`. The name in parentheses may contain any character.
-fn stat(pid: i32) -> io::Result<(char, u64)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    let tail = text
-        .rsplit_once(')')
-        .map(|(_, tail)| tail)
-        .unwrap_or_default();
-    let words: Vec<&str> = tail.split_whitespace().collect();
-    // Fields 3 and 22 of proc(5); the tail starts at field 3.
-    let state = words.first().and_then(|w| w.chars().next());
-    let started = words.get(19).and_then(|w| w.parse().ok());
-    state
-        .zip(started)
-        .ok_or_else(|| io::Error::other(format!("cannot parse /proc/{pid}/stat")))
+fn stat(pid: i32) -> io::Result<Stat> {
+    let file = fs::File::open(format!("/proc/{pid}/stat"))?;
+    Stat::from_read(file).map_err(io::Error::other)
 }
 
 fn is_ready(fd: &OwnedFd, limit: Duration) -> io::Result<bool> {

@@ -5,42 +5,18 @@
 
 use std::net::Ipv4Addr;
 
+use procfs_core::net::RouteEntry;
+
 /// The third octets of 192.168.x.0/24 that labs use.
 const THIRD_OCTETS: std::ops::RangeInclusive<u8> = 200..=249;
 
-/// One route of the host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Route {
-    network: u32,
-    mask: u32,
-}
-
-/// Parses `/proc/net/route`, skipping malformed lines and the default route.
-pub(crate) fn routes(text: &str) -> Vec<Route> {
-    let number = |word: Option<&str>| {
-        word.and_then(|w| u32::from_str_radix(w, 16).ok())
-            .map(u32::from_be)
-    };
-    let mut found = Vec::new();
-    for line in text.lines().skip(1) {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        let (network, mask) = (number(words.get(1).copied()), number(words.get(7).copied()));
-        if let (Some(network), Some(mask)) = (network, mask)
-            && mask != 0
-        {
-            found.push(Route { network, mask });
-        }
-    }
-    found
-}
-
-/// Returns the first third octet that neither a route nor another lab uses.
-pub(crate) fn choose(routes: &[Route], taken: &[u8]) -> Option<u8> {
+/// Returns the first third octet that neither a route nor another lab uses. The default route does not count.
+pub(crate) fn choose(routes: &[RouteEntry], taken: &[u8]) -> Option<u8> {
     THIRD_OCTETS.into_iter().find(|third| {
         let network = address(*third, 0).to_bits();
-        let clash = |route: &Route| {
-            let mask = route.mask & 0xffff_ff00;
-            network & mask == route.network & mask
+        let clash = |route: &RouteEntry| {
+            let mask = route.mask.to_bits() & 0xffff_ff00;
+            mask != 0 && network & mask == route.destination.to_bits() & mask
         };
         !taken.contains(third) && !routes.iter().any(clash)
     })
@@ -53,9 +29,16 @@ pub(crate) fn address(third: u8, last: u8) -> Ipv4Addr {
 
 #[cfg(test)]
 mod tests {
+    use procfs_core::FromRead;
+    use procfs_core::net::RouteEntries;
+
     use super::*;
 
     const HEAD: &str = "Iface Destination Gateway Flags RefCnt Use Metric Mask MTU Window IRTT\n";
+
+    fn routes(text: &str) -> Vec<RouteEntry> {
+        RouteEntries::from_read(text.as_bytes()).unwrap().0
+    }
 
     #[test]
     fn a_routed_range_is_skipped() {

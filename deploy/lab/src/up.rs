@@ -8,6 +8,9 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use procfs_core::FromRead;
+use procfs_core::net::RouteEntries;
+
 use super::control::InitRequest;
 use super::error::LabError;
 use super::links::{self, LinkSpec};
@@ -111,13 +114,14 @@ fn build(paths: &LabPaths, options: &LabOptions) -> Result<(), LabError> {
 }
 
 fn plan(paths: &LabPaths, options: &LabOptions) -> Result<Record, LabError> {
-    let routes = fs::read_to_string("/proc/net/route").map_err(LabError::io("read the routes"))?;
+    let routes = RouteEntries::from_file("/proc/net/route").map_err(std::io::Error::other);
+    let routes = routes.map_err(LabError::io("read the routes"))?;
     let mut taken = Vec::new();
     for name in super::record::names(&options.roots)? {
         let other = LabPaths::new(&options.roots, &name)?;
         taken.extend(other.read().map(|record| record.third));
     }
-    let third = ranges::choose(&ranges::routes(&routes), &taken).ok_or(LabError::NoRange)?;
+    let third = ranges::choose(&routes.0, &taken).ok_or(LabError::NoRange)?;
     let at = |name: String, kind, last| Machine {
         name,
         kind,
