@@ -8,19 +8,19 @@ mod census;
 pub mod driver;
 mod game;
 mod html;
+mod measurements;
 mod report;
 mod requests;
 mod text;
 mod trend;
 mod watch;
 
-#[doc(hidden)]
-pub use crate::compat::in_drill::*;
 pub use audit::{Audit, Findings};
 pub use census::{Census, CopyUse, PlannedFault};
 pub use game::{GameDay, StepEnd, StepReport};
 pub use html::{game_html, html};
-pub use report::{Budget, DrillInfo, Report, ServiceReport, TimelineEvent, Timings, Verdict};
+pub use measurements::{ServiceReport, TimelineEvent, Timings};
+pub use report::{Budget, DrillInfo, Report, Verdict};
 pub use requests::{EndpointReport, RequestReport, RequestSample, Requests, Span};
 pub use text::text;
 pub use trend::{Pace, PastDrill, Trend, trends};

@@ -1,18 +1,15 @@
 //! Reads nodes, services and tasks from the cluster.
 
 use anyhow::Context;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
 use skep_proto::task::Task;
 use skep_proto::wire;
 
-use crate::client::Client;
-pub use crate::compat::in_query::*;
-
 /// All nodes, each with whether it is a manager that the leader reaches.
 pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
-    let response = client.api().query(rpc::LIST_NODES).await?;
+    let response = client.query(rpc::LIST_NODES).await?;
     let nodes = response
         .nodes
         .into_iter()
@@ -25,7 +22,6 @@ pub async fn nodes(client: &Client) -> anyhow::Result<Vec<(Node, bool)>> {
 /// All services.
 pub async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
     let response = client
-        .api()
         .list_services(wire::ListServicesRequest::default())
         .await?;
     let services = response
@@ -37,10 +33,7 @@ pub async fn services(client: &Client) -> anyhow::Result<Vec<Service>> {
 
 /// All tasks, with those that have ended.
 pub async fn tasks(client: &Client) -> anyhow::Result<Vec<Task>> {
-    let response = client
-        .api()
-        .list_tasks(wire::ListTasksRequest::default())
-        .await?;
+    let response = client.list_tasks(wire::ListTasksRequest::default()).await?;
     let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
     tasks.map(|it| Ok(Task::try_from(it)?)).collect()
 }
@@ -51,7 +44,7 @@ pub async fn service_entry(client: &Client, reference: &str) -> anyhow::Result<w
         reference: reference.to_owned(),
         read: None,
     };
-    Ok(client.api().call(rpc::GET_SERVICE, &message).await?)
+    Ok(client.call(rpc::GET_SERVICE, &message).await?)
 }
 
 /// Fetches a service by ID, ID prefix or name.

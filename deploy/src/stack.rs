@@ -8,25 +8,19 @@ pub mod apply;
 mod compose;
 mod convert;
 mod desired;
-mod handover;
 mod location;
 mod plan;
 mod renames;
 mod validate;
 
 pub(crate) use compose::tree::{Entry, Map, Node, Value};
-pub use compose::{Project, ProjectEnv, Request, parse_variables};
-pub use convert::{
-    BuildContext, Preview, ServiceBuild, StackBuild, convert, load_builds, load_preview,
-    load_with_builds,
-};
+pub use compose::{Project, ProjectEnv, Request};
+pub use convert::{BuildContext, Preview, ServiceBuild, convert, load_builds, load_preview};
 
 pub use location::{ComposeError, SourceLocation};
 pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};
-pub use validate::ServiceKeys;
 
-#[doc(hidden)]
-pub use crate::compat::in_stack::*;
 pub use desired::{
     Condition, Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
+    ServiceKeys,
 };

@@ -418,7 +418,7 @@ function tick() {
   if (!outdated || selecting) return;
   outdated = false;
   for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);
-  // A manager of an older release has no status, but the rest of the first page.
+  // If only the status has failed, the rest of the first page is still shown.
   const rest = tab === "status" && others[0].data && nodesView(others[0].data, others[1]);
   view.replaceChildren(element("div", {}, main.data ? draw(main.data, ...others) : main.error ? rest : note("Loading\u2026")));
 }

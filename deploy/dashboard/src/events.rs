@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, to_value};
-use skep_client::{Code, RpcError, rpc};
-use skep_deploy::client::Client;
+use skep_client::{Client, Code, RpcError, rpc};
 use skep_proto::event::{Action, Event, EventKind};
 use skep_proto::wire::{self, events_answer::Answer, moment};
 
@@ -110,7 +109,7 @@ impl RecentEvents {
             }),
             ..Default::default()
         };
-        let mut stream = client.api().once().stream(rpc::EVENTS, &request).await?;
+        let mut stream = client.once().stream(rpc::EVENTS, &request).await?;
         self.lock().error = None;
         while let Some(response) = stream.message().await? {
             let Some(Answer::Batch(batch)) = response.answer else {

@@ -2,8 +2,7 @@
 
 use anyhow::Result;
 use serde_json::{Value, to_value};
-use skep_client::{Code, rpc};
-use skep_deploy::client::Client;
+use skep_client::{Client, Code, rpc};
 use skep_deploy::query;
 use skep_proto::option::BackupOptions;
 use skep_proto::wire;
@@ -58,11 +57,7 @@ async fn usage(
     query: wire::UsageQuery,
     deploys: Vec<views::Deploy>,
 ) -> Result<Value> {
-    let history = client
-        .api()
-        .once()
-        .call(rpc::GET_USAGE_HISTORY, &query)
-        .await?;
+    let history = client.once().call(rpc::GET_USAGE_HISTORY, &query).await?;
     let points = history.points.iter().map(|point| views::Point {
         at: u64::from(point.start_s) * 1000,
         cpus: point.cpus,
@@ -105,9 +100,8 @@ pub(crate) async fn backups(client: &Client, reference: &str) -> Result<Value> {
 
     let request = wire::ListBackupsRequest {
         service: spec.name.clone(),
-        ..Default::default()
     };
-    match client.api().once().call(rpc::LIST_BACKUPS, &request).await {
+    match client.once().call(rpc::LIST_BACKUPS, &request).await {
         Ok(listed) => {
             view.newest.extend(
                 listed

@@ -22,7 +22,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use skep_deploy::client::{Client, Connection};
+use skep_client::Client;
 use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -82,14 +82,6 @@ impl Dashboard {
             listener,
             site,
         })
-    }
-
-    /// Like [`Self::bind`].
-    ///
-    /// # Errors
-    /// Fails if the port cannot be bound.
-    pub async fn bind_with(connection: Connection, port: u16) -> io::Result<Self> {
-        Self::bind(connection.client, port).await
     }
 
     /// Returns the page's URL, with its token.

@@ -4,15 +4,14 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use serde_json::{Value, to_value};
-use skep_client::{Code, rpc};
-use skep_deploy::client::Client;
+use skep_client::{Client, rpc};
 use skep_deploy::{drill, query};
 use skep_proto::drill::Drill;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, STACK_LABEL, ServiceSpec};
+use skep_proto::spec::STACK_LABEL;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire;
 
@@ -27,7 +26,7 @@ const LOG_LINES: usize = 200;
 
 /// The problems, the worst first.
 pub(crate) async fn status(client: &Client) -> Result<Value> {
-    let status = client.api().cluster_status(false).await?;
+    let status = client.cluster_status(false).await?;
     let problems = status.problems.into_iter().map(|problem| views::Problem {
         name: problem.name,
         severity: problem.severity,
@@ -47,14 +46,12 @@ pub(crate) async fn status(client: &Client) -> Result<Value> {
     })?)
 }
 
-/// The status of each service by its ID; none from a manager of an older release.
+/// The status of each service by its ID; none if the call fails, since the overview is of use without them.
 async fn service_statuses(client: &Client) -> Option<BTreeMap<String, String>> {
     let request = wire::GetStatusRequest {
         service_statuses: true,
-        ..Default::default()
     };
     let response = client
-        .api()
         .once()
         .call(rpc::GET_CLUSTER_STATUS, &request)
         .await
@@ -69,12 +66,11 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
         ..Default::default()
     };
     let (nodes, services, tasks, statuses) = tokio::join!(
-        client.api().once().query(rpc::LIST_NODES),
+        client.once().query(rpc::LIST_NODES),
         client
-            .api()
             .once()
             .list_services(wire::ListServicesRequest::default()),
-        client.api().once().list_tasks(live),
+        client.once().list_tasks(live),
         service_statuses(client),
     );
     let mut statuses = statuses.unwrap_or_default();
@@ -141,7 +137,7 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
     views::Service {
         id: service.id.to_string(),
         name: spec.name.clone(),
-        mode: mode(spec),
+        mode: settings::mode(spec),
         image: spec.task.container.image.name.clone(),
         running,
         desired,
@@ -156,22 +152,9 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
     }
 }
 
-pub(crate) fn mode(spec: &ServiceSpec) -> String {
-    match (spec.mode, spec.autoscale) {
-        (_, Some(settings)) => format!("autoscaled ({settings})"),
-        (Mode::Replicated { replicas }, _) => format!("replicated ({replicas})"),
-        (Mode::Global, _) => "global".to_owned(),
-        (Mode::ReplicatedJob { .. }, _) => "replicated job".to_owned(),
-        (Mode::GlobalJob, _) => "global job".to_owned(),
-    }
-}
-
 /// What the containers of each node and each service use, by its ID.
 pub(crate) async fn usage(client: &Client) -> Result<Value> {
-    let measured = match client.api().once().query(rpc::GET_USAGE).await {
-        Err(error) if error.code == Code::Unimplemented => return node_usage(client).await,
-        response => response?,
-    };
+    let measured = client.once().query(rpc::GET_USAGE).await?;
     let all = measured.nodes.into_iter().chain(measured.services);
     let all = all.map(|(id, used)| {
         let (cpu_percent, memory) = (used.cpu_percent, used.memory);
@@ -186,22 +169,6 @@ pub(crate) async fn usage(client: &Client) -> Result<Value> {
     Ok(to_value(BTreeMap::from_iter(all))?)
 }
 
-/// Like [`usage`], from a manager that measures only nodes.
-async fn node_usage(client: &Client) -> Result<Value> {
-    let nodes = client.api().once().query(rpc::NODE_USAGE).await?.nodes;
-    let nodes = nodes.into_iter().map(|entry| {
-        let id: NodeId = wire::id(&entry.node, "node")?;
-        Ok((
-            id.to_string(),
-            views::Usage {
-                cpu_percent: entry.cpu_percent,
-                memory: entry.memory,
-            },
-        ))
-    });
-    Ok(to_value(nodes.collect::<Result<BTreeMap<_, _>>>()?)?)
-}
-
 /// One service with its rollout, revisions and tasks.
 pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let entry = query::service_entry(client, reference).await?;
@@ -212,7 +179,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
         ..Default::default()
     };
     let mut tasks = Vec::new();
-    for entry in client.api().once().list_tasks(request).await?.tasks {
+    for entry in client.once().list_tasks(request).await?.tasks {
         tasks.push((
             wire::message::<_, Task>(entry.task, "task")?,
             entry.node_name,
@@ -262,7 +229,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
 
 async fn node_states(client: &Client) -> Result<BTreeMap<NodeId, NodeState>> {
     let mut states = BTreeMap::new();
-    for entry in client.api().once().query(rpc::LIST_NODES).await?.nodes {
+    for entry in client.once().query(rpc::LIST_NODES).await?.nodes {
         let node: Node = wire::message(entry.node, "node")?;
         states.insert(node.id, node.status.state);
     }
@@ -287,7 +254,7 @@ fn revisions(service: &Service) -> Vec<views::Revision> {
             by: revision.by.clone(),
             reason: revision.why.clone(),
             image: revision.spec.task.container.image.name.clone(),
-            mode: mode(&revision.spec),
+            mode: settings::mode(&revision.spec),
         });
     rows.collect()
 }
@@ -323,12 +290,7 @@ async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
         reference: task.id.to_string(),
         read: None,
     };
-    let why = client
-        .api()
-        .once()
-        .call(rpc::WHY_TASK, &request)
-        .await
-        .ok()?;
+    let why = client.once().call(rpc::WHY_TASK, &request).await.ok()?;
     Some(views::Pending {
         slot: task.slot.to_string(),
         reason: error_or(task, &why.reason),
@@ -348,11 +310,7 @@ pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
         range: Some(range),
         tasks: false,
     };
-    let mut stream = client
-        .api()
-        .once()
-        .stream(rpc::CLUSTER_LOGS, &request)
-        .await?;
+    let mut stream = client.once().stream(rpc::CLUSTER_LOGS, &request).await?;
     let (mut sources, mut records, mut notices) = (BTreeMap::new(), Vec::new(), Vec::new());
     while let Some(response) = stream.message().await? {
         match response.what {
@@ -387,7 +345,7 @@ fn plain_text(line: &[u8]) -> String {
 
 /// The stored drills with their reports, newest first.
 pub(crate) async fn drills(client: &Client) -> Result<Value> {
-    let listed = client.api().once().query(rpc::LIST_DRILLS).await;
+    let listed = client.once().query(rpc::LIST_DRILLS).await;
     let mut drills = Vec::new();
     for entry in listed?.drills {
         drills.push((
@@ -415,7 +373,7 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
 
 /// The routes, with their backends and certificates.
 pub(crate) async fn routes(client: &Client) -> Result<Value> {
-    let listed = client.api().once().query(rpc::LIST_ROUTES).await?;
+    let listed = client.once().query(rpc::LIST_ROUTES).await?;
     let routes = listed.routes.into_iter().map(|route| views::Route {
         url: route.url,
         service: route.service,
@@ -433,7 +391,7 @@ pub(crate) async fn routes(client: &Client) -> Result<Value> {
 
 /// The scheduled jobs.
 pub(crate) async fn jobs(client: &Client) -> Result<Value> {
-    let listed = client.api().once().query(rpc::LIST_JOBS).await?;
+    let listed = client.once().query(rpc::LIST_JOBS).await?;
     let rows = listed.jobs.into_iter().map(|job| views::Job {
         id: job.id,
         name: job.name,
@@ -448,7 +406,7 @@ pub(crate) async fn jobs(client: &Client) -> Result<Value> {
 
 /// The copies of the named volumes on all nodes, and the tasks that wait for one.
 pub(crate) async fn volumes(client: &Client) -> Result<Value> {
-    let listed = client.api().once().query(rpc::LIST_COPIES).await;
+    let listed = client.once().query(rpc::LIST_COPIES).await;
     Ok(to_value(volume_rows(&listed?))?)
 }
 

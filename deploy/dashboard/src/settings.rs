@@ -6,9 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
 use skep_proto::option::BackupOptions;
-use skep_proto::spec::{Mount, MountSource, ServiceSpec};
+use skep_proto::spec::{Mode, Mount, MountSource, ServiceSpec};
 
-use crate::queries::mode;
 use crate::views;
 
 #[derive(PartialEq)]
@@ -174,6 +173,17 @@ pub(crate) fn changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
         lines.push("Other settings changed".to_owned());
     }
     lines
+}
+
+/// Describes how many tasks a service runs.
+pub(crate) fn mode(spec: &ServiceSpec) -> String {
+    match (spec.mode, spec.autoscale) {
+        (_, Some(settings)) => format!("autoscaled ({settings})"),
+        (Mode::Replicated { replicas }, _) => format!("replicated ({replicas})"),
+        (Mode::Global, _) => "global".to_owned(),
+        (Mode::ReplicatedJob { .. }, _) => "replicated job".to_owned(),
+        (Mode::GlobalJob, _) => "global job".to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ mod request;
 mod run;
 mod targets;
 
-pub use census::{plan_warnings, warnings};
+pub use census::plan_warnings;
 pub use game_day::{Script, Step, run_game_day};
 pub use host::{DrillHost, OnProbed, ProbeEndpoint, ProbeKind, ProbeTiming};
 pub use options::{DrillOptions, DrillParams, MeasureOptions, Probe};

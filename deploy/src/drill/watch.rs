@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::drill::{DrillAck, DrillKind};
 
 use super::audit::Findings;
-use super::report::{ServiceReport, TimelineEvent, Timings};
+use super::measurements::{ServiceReport, TimelineEvent, Timings};
 
 /// Maximum number of timeline events kept; later ones are dropped.
 const MAX_EVENTS: usize = 120;

@@ -4,9 +4,8 @@ use skep_docker::model::{ContainerSpec, FileReference, Healthcheck, Privileges, 
 use skep_proto::file::FileKind;
 use skep_proto::spec::Seccomp;
 
-use super::draft::Draft;
+use super::draft::{Draft, duration};
 use super::mounts;
-use super::service::duration;
 use super::shared::Shared;
 
 /// Adds the container settings to the service. Returns `false` if it has no usable image.

@@ -1,5 +1,8 @@
 //! Builds one entry of the compose file value by value, checking each against the `stack deploy` parser. Pure.
 
+use std::time::Duration;
+
+use skep_proto::unit;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
@@ -192,5 +195,14 @@ fn set(map: &mut Map, path: &[&str], value: Node) {
                 set(map, below, value);
             }
         }
+    }
+}
+
+/// Formats a duration, which Docker gives in nanoseconds.
+pub fn duration(nanos: u64) -> String {
+    let duration = Duration::from_nanos(nanos);
+    match duration.subsec_nanos() % 1_000_000 {
+        0 => unit::duration_text(duration),
+        _ => format!("{nanos}ns"),
     }
 }

@@ -42,7 +42,7 @@ pub fn written(file: File, section: &'static str, keys: &Keys<'_>, notes: &mut N
     let Some(content) = text_of(&file).filter(|_| keys.owns(&file.spec.labels)) else {
         draft.put(&["external"], draft.plain(true));
         draft.put_text(&["name"], (key != *name).then(|| name.clone()));
-        draft.notes.first(steps::create_file(&file));
+        draft.notes.first(steps::create_file(file.kind, &file.spec));
         return draft.finish();
     };
     draft.put(&["content"], draft.text(content));
@@ -54,7 +54,10 @@ pub fn written(file: File, section: &'static str, keys: &Keys<'_>, notes: &mut N
 
 /// Notes a secret or config that no service uses, since the compose file omits it.
 pub fn tell_unused(file: &File, notes: &mut Notes) {
-    notes.left_out(format!("{}; no service uses it", steps::create_file(file)));
+    notes.left_out(format!(
+        "{}; no service uses it",
+        steps::create_file(file.kind, &file.spec)
+    ));
 }
 
 /// Returns a config's content if it is UTF-8; a compose file cannot hold binary content.

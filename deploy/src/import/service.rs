@@ -1,13 +1,11 @@
 //! Imports a service: mode, placement, resources, networks and ports. Pure.
 
-use std::time::Duration;
-
 use skep_docker::model::{self, NetworkUse, ServiceSpec, Unread, given, to_json};
 use skep_proto::spec::Swap;
 use skep_proto::unit;
 
 use super::container::container;
-use super::draft::Draft;
+use super::draft::{Draft, duration};
 use super::nodes::Nodes;
 use super::shared::Shared;
 
@@ -57,15 +55,6 @@ pub fn service(
     unread.fields.retain(|it| !NOT_NOTED.contains(&&*it.key));
     draft.lose_unread(unread);
     true
-}
-
-/// Formats a duration, which Docker gives in nanoseconds.
-pub fn duration(nanos: u64) -> String {
-    let duration = Duration::from_nanos(nanos);
-    match duration.subsec_nanos() % 1_000_000 {
-        0 => unit::duration_text(duration),
-        _ => format!("{nanos}ns"),
-    }
 }
 
 fn mode(draft: &mut Draft<'_>, mode: model::Mode) {

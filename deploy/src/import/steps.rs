@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use skep_docker::model::NetworkSpec;
+use skep_docker::model::{FileSpec, NetworkSpec};
 use skep_proto::file::FileKind;
 
-use super::files::File;
 use super::keys::is_own_label;
 
 /// Quotes a word for a shell.
@@ -47,21 +46,21 @@ pub fn create_network(network: &mut NetworkSpec) -> String {
 }
 
 /// Returns the instructions for creating a secret or config.
-pub fn create_file(file: &File) -> String {
-    let mut options = labelled("--label", &file.spec.labels);
-    if let Some(driver) = &file.spec.templating {
+pub fn create_file(kind: FileKind, spec: &FileSpec) -> String {
+    let mut options = labelled("--label", &spec.labels);
+    if let Some(driver) = &spec.templating {
         options.push_str(&format!(" --template-driver {}", quoted(&driver.name)));
     }
-    let name = quoted(&file.spec.name);
-    match file.kind {
+    let name = quoted(&spec.name);
+    match kind {
         FileKind::Secret => format!(
             "secret {}, whose content Docker reveals only to containers: skep secret create{options} {name} FILE",
-            file.spec.name
+            spec.name
         ),
         FileKind::Config => format!(
             "config {}: docker config inspect -f '{{{{json .Spec.Data}}}}' {name} | tr -d '\"' | base64 -d | \
              skep config create{options} {name} -",
-            file.spec.name
+            spec.name
         ),
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Client, Code, RpcError, rpc};
 use skep_proto::ids::ServiceId;
 use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, PreUpdateJob, Service};
 use skep_proto::task::{Task, TaskState};
@@ -11,7 +11,6 @@ use skep_proto::wire;
 use skep_proto::wire::logs_answer::What;
 
 use super::exit::RolloutResult;
-use crate::client::Client;
 use crate::query;
 
 /// The number of lines of output that are shown.
@@ -78,7 +77,7 @@ async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> Strin
         only_try: true,
         ..Default::default()
     };
-    match in_time(client.api().once().call(rpc::ROLLBACK_SERVICE, &dry_run)).await {
+    match in_time(client.once().call(rpc::ROLLBACK_SERVICE, &dry_run)).await {
         Ok(Ok(_)) => format!(
             "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
         ),
@@ -178,7 +177,7 @@ async fn tasks_of(client: &Client, service: ServiceId) -> Result<Vec<Task>, RpcE
         services: vec![service.to_string()],
         ..Default::default()
     };
-    let entries = match client.api().once().list_tasks(request).await {
+    let entries = match client.once().list_tasks(request).await {
         Ok(response) => response.tasks,
         Err(error) if error.code == Code::NotFound => Vec::new(),
         Err(error) => return Err(error),
@@ -198,11 +197,7 @@ async fn read_log(client: &Client, task: &Task) -> Result<String, RpcError> {
         }),
         tasks: true,
     };
-    let mut responses = client
-        .api()
-        .once()
-        .stream(rpc::CLUSTER_LOGS, &request)
-        .await?;
+    let mut responses = client.once().stream(rpc::CLUSTER_LOGS, &request).await?;
     let mut output = Vec::new();
     while let Some(response) = responses.message().await? {
         match response.what {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Client, Code, RpcError, rpc};
 use skep_proto::rollout::{Outcome, OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::Mode;
@@ -12,11 +12,7 @@ use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::wire;
 
 use super::exit::RolloutResult;
-use super::fallback::{Fallback, RolloutSnapshot};
-use crate::client::Client;
 
-/// How often the outcome is worked out again for a manager that sends none.
-const FALLBACK_INTERVAL: Duration = Duration::from_millis(200);
 /// The steps of a progress bar, from a new task to a running one.
 const STEPS: u64 = 8;
 
@@ -132,25 +128,18 @@ async fn until_final(
         rollout: Some(request.into()),
     };
     let removed = || RolloutResult::Superseded("the service was removed".to_owned());
-    let (mut fallback, mut began) = (Fallback::new(request), None);
-    let mut last: Option<(wire::ServiceProgress, Snapshot)> = None;
+    let mut last: Option<Snapshot> = None;
     loop {
-        let stream = client.api().stream(rpc::WATCH_SERVICE, &message);
+        let stream = client.stream(rpc::WATCH_SERVICE, &message);
         let mut stream = match stream.await {
             Err(error) if last.is_some() && error.code == Code::NotFound => return Ok(removed()),
             stream => stream?,
         };
         loop {
             let left = deadline.map(|it| it.saturating_duration_since(Instant::now()));
-            let older = last.as_ref().is_some_and(|(it, _)| it.outcome.is_none());
-            let wait = left
-                .into_iter()
-                .chain(older.then_some(FALLBACK_INTERVAL))
-                .min();
-            let next = tokio::time::timeout(wait.unwrap_or(Duration::MAX), stream.message()).await;
-            let first = last.is_none();
-            let (progress, fresh) = match next {
-                Ok(Ok(Some(progress))) => (progress, true),
+            let next = tokio::time::timeout(left.unwrap_or(Duration::MAX), stream.message()).await;
+            let progress = match next {
+                Ok(Ok(Some(progress))) => progress,
                 // The leader changed, or the manager went away: ask again.
                 Ok(Ok(None)) => break,
                 Ok(Err(error)) if broken(&error) => break,
@@ -158,83 +147,40 @@ async fn until_final(
                     return Ok(removed());
                 }
                 Ok(Err(error)) => return Err(error.into()),
-                Err(_) => match last.take() {
-                    Some((progress, _)) => (progress, false),
-                    None => {
-                        return Ok(RolloutResult::TimedOut("no status received yet".to_owned()));
-                    }
-                },
+                Err(_) => {
+                    let silent = || RolloutResult::TimedOut("no status received yet".to_owned());
+                    return Ok(last.as_ref().map_or_else(silent, Snapshot::at_timeout));
+                }
             };
-            let now = began.map_or(Duration::ZERO, |it: Instant| it.elapsed());
-            began.get_or_insert_with(Instant::now);
-            let snapshot = read(&progress, &mut fallback, now)?;
+
+            let snapshot = read(progress)?;
             let end = RolloutResult::of_outcome(&snapshot.outcome);
-            let decided = first && end.is_some() && request.kind == RequestKind::Repeat;
-            if fresh && !decided {
+            let decided = last.is_none() && end.is_some() && request.kind == RequestKind::Repeat;
+            if !decided {
                 show(&snapshot)?;
             }
             match end {
                 Some(RolloutResult::Converged) if decided => return Ok(RolloutResult::NothingToDo),
-                Some(RolloutResult::Stuck(why)) if progress.outcome.is_none() => {
-                    return Ok(RolloutResult::Stuck(
-                        with_last_error(client, service, why).await,
-                    ));
-                }
                 Some(end) => return Ok(end),
                 None if deadline.is_some_and(|it| Instant::now() >= it) => {
                     return Ok(snapshot.at_timeout());
                 }
-                None => last = Some((progress, snapshot)),
+                None => last = Some(snapshot),
             }
         }
     }
 }
 
-/// Adds the error of the task that failed last: the snapshots of an older manager show only tasks that are to run.
-pub async fn with_last_error(client: &Client, service: &str, why: String) -> String {
-    let message = wire::ListTasksRequest {
-        services: vec![service.to_owned()],
-        ..Default::default()
-    };
-    let response = client.api().list_tasks(message);
-    let Ok(response) = response.await else {
-        return why;
-    };
-    let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
-    let tasks = tasks.filter_map(|task| Task::try_from(task).ok());
-    let failed = tasks.filter(|task| task.status.state.ended() && !task.status.error.is_empty());
-    match failed.max_by_key(|task| task.version) {
-        Some(task) if !why.contains(&task.status.error) => {
-            format!("{why}; last error: {}", task.status.error)
-        }
-        _ => why,
-    }
-}
-
-fn read(
-    progress: &wire::ServiceProgress,
-    fallback: &mut Fallback,
-    now: Duration,
-) -> anyhow::Result<Snapshot> {
-    let service = progress.service.clone();
-    let service = Service::try_from(service.context("the response has no service")?)?;
+fn read(progress: wire::ServiceProgress) -> anyhow::Result<Snapshot> {
+    let service = Service::try_from(progress.service.context("the response has no service")?)?;
+    let outcome = Outcome::try_from(progress.outcome.context("the response has no outcome")?)?;
     let mut tasks = Vec::new();
-    for entry in &progress.tasks {
+    for entry in progress.tasks {
         tasks.push(Task::try_from(
-            entry.task.clone().context("the response has no task")?,
+            entry.task.context("the response has no task")?,
         )?);
     }
-    let snapshot = RolloutSnapshot {
-        service: &service,
-        tasks: &tasks,
-        running: progress.running,
-        desired: progress.desired,
-        converged: progress.converged,
-    };
-    let outcome = match progress.outcome.clone() {
-        Some(outcome) => Outcome::try_from(outcome)?,
-        None => fallback.outcome(snapshot, now),
-    };
+
     // A task of another service belongs to the `--before-update` job.
     tasks.retain(|task| task.service != service.id || task.template == service.template);
     tasks.sort_by_key(|task| task.slot);
@@ -253,7 +199,7 @@ fn read(
         service,
         running: progress.running,
         desired: progress.desired,
-        problems: progress.problems.clone(),
+        problems: progress.problems,
         outcome,
         completed: progress.completed,
     })
@@ -324,7 +270,6 @@ mod tests {
     use tonic::Status;
 
     use super::*;
-    use crate::client::rpc_error;
 
     #[test]
     fn a_task_is_described_on_one_line_without_repetition() {
@@ -364,7 +309,8 @@ mod tests {
             (Status::not_found("there is none"), 15),
             (Status::unavailable("no leader"), 16),
         ] {
-            let error = rpc_error(&status).context("service shop_web");
+            let error =
+                anyhow::Error::from(RpcError::from(status.clone())).context("service shop_web");
             let end = result_of_error(&error);
             assert_eq!(end.code(), code, "{status}");
             assert!(end.text().contains(status.message()), "{end}");

@@ -7,14 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec};
 use skep_proto::wire;
 
 use super::{RolloutResult, Snapshot};
-use crate::client::Client;
 
 /// The result is known by now, so a node that does not respond must not hold it up for long.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -63,7 +62,7 @@ impl ImageVolumeCheck {
                 return Vec::new();
             }
 
-            let call = client.api().once().call(
+            let call = client.once().call(
                 rpc::ANONYMOUS_VOLUMES,
                 &wire::AnonymousVolumesRequest {
                     service: id.to_string(),

@@ -6,7 +6,7 @@
 
 mod budget;
 mod canonical;
-mod extend;
+mod input;
 mod interpolate;
 mod keys;
 mod load;
@@ -21,7 +21,7 @@ mod variables;
 mod write;
 
 pub use canonical::BUILD_DIRECTORY;
-pub use load::{Project, ProjectEnv, Request};
+pub use input::{ProjectEnv, Request};
+pub use load::Project;
 pub use order::order;
 pub(crate) use route::route_text;
-pub use variables::parse_variables;

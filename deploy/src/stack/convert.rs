@@ -19,9 +19,7 @@ use std::path::Path;
 use super::compose::{Project, ProjectEnv};
 use super::desired::DesiredStack;
 use super::location::{ComposeError, SourceLocation};
-pub use build::{
-    BuildContext, Preview, ServiceBuild, StackBuild, load_builds, load_preview, load_with_builds,
-};
+pub use build::{BuildContext, Preview, ServiceBuild, load_builds, load_preview};
 use fields::Fields;
 use skep_proto::file::FileKind;
 use skep_proto::validate;

@@ -9,7 +9,6 @@ pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
 use super::location::SourceLocation;
-use super::validate::ServiceKeys;
 
 /// The desired state of a stack.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,4 +130,11 @@ pub(super) fn route_secrets(spec: &ServiceSpec) -> Vec<String> {
         .flat_map(Route::secrets)
         .cloned()
         .collect()
+}
+
+/// Where the keys of a service are written.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ServiceKeys {
+    pub(super) service: String,
+    pub(super) locations: BTreeMap<&'static str, SourceLocation>,
 }

@@ -2,6 +2,8 @@
 //!
 //! A service that is up to date is left alone, so deploying the same files again writes nothing.
 
+mod handover;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -208,7 +210,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             same,
         });
     }
-    plan.services = super::handover::ordered(plan.services);
+    plan.services = handover::ordered(plan.services);
     let ours = present.services.iter().filter(|there| {
         there.spec.labels.get(NAMESPACE) == Some(&desired.stack)
             && !named.contains(there.spec.name.as_str())

@@ -1,14 +1,12 @@
 //! Checks the services of a stack by the manager's rules, and names the key that breaks one. Pure.
 
-use std::collections::BTreeMap;
-
 use skep_proto::ids::{ConfigId, NetworkId, SecretId};
 use skep_proto::spec::{FileUse, NetworkUse, ServiceSpec};
 use skep_proto::validate;
 
 use super::compose::tree::Node;
-use super::desired::{DesiredService, DesiredStack};
-use super::location::{ComposeError, SourceLocation};
+use super::desired::{DesiredService, DesiredStack, ServiceKeys};
+use super::location::ComposeError;
 
 /// The keys that can set what an option of `service create` sets. An option that starts with one of these has its keys
 /// too; the first match counts.
@@ -75,13 +73,6 @@ const KEYS: &[(&str, &[&str])] = &[
     ("--user", &["user"]),
     ("--workdir", &["working_dir"]),
 ];
-
-/// Where the keys of a service are written.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct ServiceKeys {
-    service: String,
-    locations: BTreeMap<&'static str, SourceLocation>,
-}
 
 impl ServiceKeys {
     pub(super) fn of(service: &str, node: Option<&Node>) -> Self {

@@ -2,7 +2,7 @@
 
 use skep_proto::spec::{HealthTest, MountSource, PLATFORM_LABEL, host};
 
-use crate::fixture::{Fixture, service, web};
+use super::fixture::{Fixture, service, web};
 
 fn warns(fixture: &Fixture, expected: &str) {
     let warnings = fixture.warnings();

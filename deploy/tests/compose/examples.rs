@@ -5,7 +5,7 @@ use std::path::Path;
 use proptest::prelude::*;
 use skep_deploy::stack::{ProjectEnv, Request, convert, load_builds};
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 /// Stacks in the shape of those that the specification shows.
 const SPECIFICATION: [&str; 4] = [

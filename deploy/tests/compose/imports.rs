@@ -8,7 +8,7 @@ use skep_deploy::import::{Imported, Swarm};
 use skep_deploy::stack::{DesiredService, DesiredStack};
 use skep_proto::spec::{EndpointMode, FailureAction, Mode, MountSource, PublishMode, UpdateOrder};
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 fn recorded() -> Swarm {
     let mut whole: BTreeMap<String, Vec<Value>> =

@@ -1,6 +1,6 @@
 //! Tests of variable interpolation.
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 fn with_user(text: &str) -> Fixture {
     let compose = format!("services: {{a: {{user: '{text}', image: x}}}}");

@@ -1,6 +1,6 @@
 //! Short files that stand for gigabytes are refused, and text survives `stack config`.
 
-use crate::fixture::{Fixture, web};
+use super::fixture::{Fixture, web};
 
 const EXPANDED: &str = "size of a stack after expansion is over the limit";
 

@@ -2,7 +2,7 @@
 
 use skep_proto::spec::FileUse;
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 fn config(base: &str, over: &str) -> String {
     Fixture::new(base).over("over.yaml", over).config()

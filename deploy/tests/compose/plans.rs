@@ -11,7 +11,7 @@ use skep_proto::image::Digest;
 use skep_proto::network::Network;
 use skep_proto::spec::{FileUse, Mode, NetworkUse, Platform, ServiceSpec};
 
-use crate::fixture::Fixture;
+use super::fixture::Fixture;
 
 const FILES: &str = "services:\n  a: {image: x, networks: [n], depends_on: [b]}\n  b: {image: 'y:1'}\nnetworks: {n: {}}\n";
 

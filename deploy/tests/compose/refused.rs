@@ -1,6 +1,6 @@
 //! Tests that invalid files are rejected with file, line, column and the next step.
 
-use crate::fixture::{Fixture, try_service, web};
+use super::fixture::{Fixture, try_service, web};
 
 #[test]
 fn unknown_keys_are_refused() {

@@ -8,7 +8,7 @@ use skep_proto::spec::{
     PullPolicy, RestartCondition, Seccomp, ServiceSpec, UpdateOrder,
 };
 
-use crate::fixture::{Fixture, service, web};
+use super::fixture::{Fixture, service, web};
 
 fn spec(lines: &str) -> ServiceSpec {
     service(lines).spec

@@ -2,7 +2,7 @@
 
 use skep_deploy::stack::NAMESPACE;
 
-use crate::fixture::{Fixture, service};
+use super::fixture::{Fixture, service};
 
 #[test]
 fn a_service_without_networks_uses_the_default_network() {

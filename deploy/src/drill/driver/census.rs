@@ -4,14 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_client::{Code, rpc};
+use skep_client::{Client, rpc};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
 use skep_proto::wire;
 
-use crate::client::{Client, Connection};
 use crate::clock::wall_time;
 use crate::drill::census::{Census, CopyUse, PlannedFault};
 use crate::query;
@@ -22,13 +21,9 @@ pub async fn now(client: &Client) -> anyhow::Result<Census> {
 }
 
 /// What has to run again after the drill of this plan.
-pub async fn before(
-    client: &Client,
-    connection: Option<&Connection>,
-    plan: &wire::DrillPlan,
-) -> anyhow::Result<Census> {
+pub async fn before(client: &Client, plan: &wire::DrillPlan) -> anyhow::Result<Census> {
     let (mut census, tasks) = with_tasks(client).await?;
-    add_copies(connection, &mut census).await?;
+    add_copies(client, &mut census).await?;
     add_image_volumes(client, &mut census, plan).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
@@ -37,36 +32,16 @@ pub async fn before(
 
 /// What may fail the drill of this plan although it is not refused.
 pub async fn plan_warnings(
-    connection: &Connection,
-    kind: DrillKind,
-    lasts: Duration,
-    plan: &wire::DrillPlan,
-) -> anyhow::Result<Vec<String>> {
-    find_warnings(&connection.client, Some(connection), kind, lasts, plan).await
-}
-
-/// Like [`plan_warnings`], but compares volumes by name.
-pub async fn warnings(
     client: &Client,
-    kind: DrillKind,
-    lasts: Duration,
-    plan: &wire::DrillPlan,
-) -> anyhow::Result<Vec<String>> {
-    find_warnings(client, None, kind, lasts, plan).await
-}
-
-async fn find_warnings(
-    client: &Client,
-    connection: Option<&Connection>,
     kind: DrillKind,
     lasts: Duration,
     plan: &wire::DrillPlan,
 ) -> anyhow::Result<Vec<String>> {
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
     let mut census = now(client).await?;
-    add_copies(connection, &mut census).await?;
+    add_copies(client, &mut census).await?;
     let unknown = add_image_volumes(client, &mut census, plan).await.err();
-    let cluster = client.api().query(rpc::GET_CLUSTER);
+    let cluster = client.query(rpc::GET_CLUSTER);
     let spec: ClusterSpec = wire::message(cluster.await?.spec, "spec")?;
     let fault = PlannedFault {
         kind: kind.effect(lasts),
@@ -79,18 +54,10 @@ async fn find_warnings(
     Ok(warnings)
 }
 
-/// Adds the records of volumes, if the cluster keeps them.
-async fn add_copies(connection: Option<&Connection>, census: &mut Census) -> anyhow::Result<()> {
-    let Some(connection) = connection else {
-        return Ok(());
-    };
-    let response = match connection.client.api().query(rpc::LIST_COPIES).await {
-        // The cluster is below feature level 7.
-        Err(error) if matches!(error.code, Code::Unimplemented | Code::FailedPrecondition) => {
-            return Ok(());
-        }
-        response => response.context("cannot list the copies of volumes")?,
-    };
+/// Adds the records of volumes.
+async fn add_copies(client: &Client, census: &mut Census) -> anyhow::Result<()> {
+    let response = client.query(rpc::LIST_COPIES).await;
+    let response = response.context("cannot list the copies of volumes")?;
     for copy in &response.copies {
         let node = wire::id(&copy.node_id, "node")?;
         for user in &copy.users {
@@ -118,11 +85,7 @@ async fn add_image_volumes(
         let request = wire::AnonymousVolumesRequest {
             service: id.to_string(),
         };
-        let response = match client.api().call(rpc::ANONYMOUS_VOLUMES, &request).await {
-            // A manager of an older release.
-            Err(error) if error.code == Code::Unimplemented => Ok(Default::default()),
-            response => response,
-        };
+        let response = client.call(rpc::ANONYMOUS_VOLUMES, &request).await;
         let name = &service.name;
         let response = response.with_context(|| format!("cannot list the volumes of {name}"))?;
         census.add_anonymous_volumes(id, response.targets);
@@ -136,13 +99,7 @@ async fn with_tasks(client: &Client) -> anyhow::Result<(Census, Vec<Task>)> {
     let tasks = query::tasks(client).await?;
     let mut census = Census::new(&nodes, &services, &tasks);
 
-    let unreachable = match client.api().query(rpc::LIST_UNREACHABLE_TASKS).await {
-        // A manager of an older release knows only what the nodes report, and denies tokens a call that it lacks.
-        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
-            Vec::new()
-        }
-        response => response?.tasks,
-    };
+    let unreachable = client.query(rpc::LIST_UNREACHABLE_TASKS).await?.tasks;
     let unreachable = unreachable.iter().map(|task| wire::id(task, "task"));
     census.leave_out(&unreachable.collect::<Result<_, _>>()?);
     Ok((census, tasks))

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use skep_client::Client;
 use skep_proto::wire;
 
 use super::host::DrillHost;
 use super::options::DrillOptions;
 use super::request::{drill_request, plan};
 use super::run::{Ending, OVER_BUDGET, REFUSED, exit_code, run_drill};
-use crate::client::Client;
 use crate::clock::{rfc3339, wall_time};
 use crate::drill::game::{GameDay, StepEnd, StepReport};
 use crate::rollout::result_of_error;

@@ -6,8 +6,6 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use skep_proto::wire;
 
-use crate::client::Connection;
-
 /// How a target is probed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeKind {
@@ -47,11 +45,6 @@ pub trait DrillHost: Send + Sync {
 
     /// Reports why a step of a game day was not started.
     fn error(&self, error: &anyhow::Error);
-
-    /// Returns the connection over which the records of volumes are read. Without it, volumes are compared by name.
-    fn connection(&self) -> Option<&Connection> {
-        None
-    }
 
     /// Waits for the user's next request to stop, such as Ctrl-C.
     fn interrupted(&self) -> BoxFuture<'_, ()>;

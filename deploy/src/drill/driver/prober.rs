@@ -5,14 +5,13 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::FutureExt;
-use skep_client::{Code, Responses, RpcError, rpc};
+use skep_client::{Client, Code, Responses, RpcError, rpc};
 use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::host::{DrillHost, ProbeKind, ProbeTiming};
 use super::targets::{ProbeSource, Target};
-use crate::client::Client;
 use crate::clock::{Clock, millis};
 use crate::drill::requests::RequestSample;
 
@@ -113,7 +112,7 @@ impl Prober {
             let error = Some(format!("request results are unknown: {why}"));
             self.report(wire::Probed {
                 error,
-                ..v1::Probed::default()
+                ..wire::Probed::default()
             })
             .await;
             tokio::time::sleep(RECONNECT_DELAY).await;
@@ -142,14 +141,10 @@ impl Prober {
         };
         match tokio::time::timeout(
             OPEN_TIMEOUT,
-            self.client.api().once().stream(rpc::PROBE, &message),
+            self.client.once().stream(rpc::PROBE, &message),
         )
         .await
         {
-            Ok(Err(error)) if error.code == Code::Unimplemented => Err(RpcError::new(
-                Code::FailedPrecondition,
-                "that node or this manager runs an older release; upgrade it",
-            )),
             Ok(response) => response,
             Err(_) => Err(RpcError::new(
                 Code::DeadlineExceeded,
@@ -175,8 +170,7 @@ impl Prober {
     /// Reports a result. Results arrive as requests finish, so the local clock suffices to compute the start time.
     async fn report(&self, end: wire::Probed) {
         let now = self.clock.now();
-        // An older node does not say what is in flight, but nothing is for longer than the timeout.
-        let pending = end.oldest_pending_ms.unwrap_or(millis(self.timing.within));
+        let pending = end.oldest_pending_ms();
         let sample = RequestSample {
             door: self.number,
             at: now.saturating_sub(end.took_ms),

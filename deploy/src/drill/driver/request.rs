@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use anyhow::Context;
-use skep_client::{Code, request_id, rpc};
+use skep_client::{Client, Code, request_id, rpc};
 use skep_proto::drill::{Drill, START_DELAY};
 use skep_proto::wire;
 
 use super::options::DrillParams;
-use crate::client::Client;
 use crate::clock::millis;
 
 /// The time added to the lease, beyond the fault's duration and the recovery budget, for the cluster to settle.
@@ -16,7 +15,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(45);
 
 /// Returns the ID of the local node; empty with a remote context.
 async fn local_node_id(client: &Client) -> anyhow::Result<Vec<u8>> {
-    let status = client.api().query(rpc::STATUS).await;
+    let status = client.query(rpc::STATUS).await;
     match status {
         Ok(status) => Ok(status.node.unwrap_or_default()),
         Err(error) if error.code == Code::FailedPrecondition => Ok(Vec::new()),
@@ -65,12 +64,12 @@ pub async fn plan(
     client: &Client,
     message: &wire::DrillRequest,
 ) -> anyhow::Result<wire::DrillPlan> {
-    Ok(client.api().call(rpc::PLAN_DRILL, message).await?)
+    Ok(client.call(rpc::PLAN_DRILL, message).await?)
 }
 
 /// Starts the drill.
 pub async fn begin(client: &Client, message: &wire::DrillRequest) -> anyhow::Result<Drill> {
-    let response = client.api().call(rpc::BEGIN_DRILL, message).await?;
+    let response = client.call(rpc::BEGIN_DRILL, message).await?;
     let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }
@@ -86,7 +85,7 @@ pub async fn stop(client: &Client, reference: Option<String>) -> anyhow::Result<
         report: String::new(),
         ..Default::default()
     };
-    let response = client.api().call(rpc::END_DRILL, &message).await?;
+    let response = client.call(rpc::END_DRILL, &message).await?;
     let drill = response.drill.context("the response has no drill")?;
     Ok(Drill::try_from(drill)?)
 }

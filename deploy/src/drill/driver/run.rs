@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::drill::{Drill, DrillKind, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
@@ -20,7 +20,6 @@ use super::options::DrillOptions;
 use super::prober::{Progress, probe_all};
 use super::request::{begin, drill_request, lease, plan};
 use super::targets::TargetSelector;
-use crate::client::Client;
 use crate::clock::{Clock, millis, rfc3339};
 use crate::drill::audit::{Audit, Findings, Kept};
 use crate::drill::census::Census;
@@ -136,7 +135,7 @@ async fn run(
         tokio::time::sleep(WARM_UP).await;
     }
     let audit = Audit::new(
-        census::before(client, host.connection(), &plan).await?,
+        census::before(client, &plan).await?,
         !measure.probe.is_empty(),
     );
     let stopping = audit.longest_grace().saturating_mul(is_reboot.into());
@@ -194,7 +193,7 @@ fn chosen(kind: DrillKind, plan: &wire::DrillPlan) -> anyhow::Result<Option<Stri
 
 /// Returns the current leader.
 async fn leader(client: &Client) -> anyhow::Result<NodeId> {
-    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
+    let cluster = client.query(rpc::GET_CLUSTER).await?;
     let leader = cluster.leader.context("the response has no leader")?;
     Ok(wire::id(&leader, "leader")?)
 }
@@ -341,7 +340,7 @@ impl Watcher<'_> {
             report: report.kept(),
             ..Default::default()
         };
-        let ended = self.client.api().call(rpc::END_DRILL, &message);
+        let ended = self.client.call(rpc::END_DRILL, &message);
         if ending == Ending::Interrupted && kind.cuts() && !wanted.kind.is_reboot(wanted.lasts) {
             self.host.notice(&format!(
                 "{} reconnects by itself, at most {:?} after the fault started",
@@ -395,7 +394,7 @@ async fn watch_snapshots(
         };
         let opened = tokio::time::timeout(
             OPEN_TIMEOUT,
-            client.api().once().stream(rpc::WATCH_DRILL, &message),
+            client.once().stream(rpc::WATCH_DRILL, &message),
         )
         .await;
         if let Ok(Ok(mut stream)) = opened {
@@ -418,7 +417,7 @@ async fn watch_leader(client: Client, clock: Clock, events: mpsc::Sender<WatchEv
     looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         looks.tick().await;
-        let status = client.api().query(rpc::STATUS).await;
+        let status = client.query(rpc::STATUS).await;
         let at = clock.now();
         let leader = status.ok().and_then(|status| status.leader);
         let Some(Ok(leader)) = leader.map(|bytes| wire::id::<NodeId>(&bytes, "leader")) else {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
-use skep_client::{Code, RpcError};
+use skep_client::{Client, Code, RpcError};
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
@@ -17,7 +17,6 @@ use skep_proto::wire::{self, WireId};
 
 use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
 use super::options::Probe;
-use crate::client::{Client, is_not_found};
 use crate::query;
 
 /// The number of nodes that probe one port or service.
@@ -118,7 +117,12 @@ impl TargetSelector<'_> {
             Ok(service) if service.spec.name == *host => {
                 return self.inside(probe, &service, &running(client).await?);
             }
-            Err(error) if !is_not_found(&error) => return Err(error),
+            Err(error)
+                if error.downcast_ref().map(|cause: &RpcError| cause.code)
+                    != Some(Code::NotFound) =>
+            {
+                return Err(error);
+            }
             _ => {}
         }
         let found = tokio::net::lookup_host((host.as_str(), probe.port)).await;

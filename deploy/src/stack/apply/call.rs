@@ -4,7 +4,7 @@ use std::fmt;
 
 use skep_client::{Code, RpcError};
 
-use crate::rollout::RolloutResult;
+use crate::rollout::{RolloutResult, result_of_error};
 
 /// Returns the failure as a [`RolloutResult`], with its [`RejectReason`] if it has one.
 pub fn rejected(cause: RpcError) -> anyhow::Error {
@@ -42,5 +42,13 @@ pub fn result_of_call(error: &RpcError) -> RolloutResult {
         // A concurrent update of the same revision came first.
         Code::Aborted => RolloutResult::Superseded(text),
         _ => RolloutResult::Refused(text),
+    }
+}
+
+/// Converts the error of a stack operation into a rollout result.
+pub fn result_of_failure(error: anyhow::Error) -> RolloutResult {
+    match error.downcast::<RolloutResult>() {
+        Ok(end) => end,
+        Err(error) => result_of_error(&error),
     }
 }

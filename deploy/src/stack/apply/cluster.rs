@@ -3,9 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::ids::{NetworkId, ServiceId};
-use skep_proto::level::Feature;
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
@@ -15,7 +14,6 @@ use super::call::{RejectReason, rejected};
 use super::origin::Origin;
 use super::session::Session;
 use super::stored;
-use crate::client::{Client, require_cluster_feature};
 use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
 
@@ -43,21 +41,13 @@ pub async fn services(
         labels,
         ..Default::default()
     };
-    let response = client
-        .api()
-        .list_services(message)
-        .await
-        .map_err(rejected)?;
+    let response = client.list_services(message).await.map_err(rejected)?;
     Ok(response.services)
 }
 
 /// All networks.
 pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
-    let response = client
-        .api()
-        .query(rpc::LIST_NETWORKS)
-        .await
-        .map_err(rejected)?;
+    let response = client.query(rpc::LIST_NETWORKS).await.map_err(rejected)?;
     let networks = response.networks.into_iter().map(|entry| {
         let network = entry.network.context("the response has no network")?;
         Ok(Network::try_from(network)?)
@@ -110,9 +100,7 @@ pub async fn present_of(
 ) -> anyhow::Result<ExistingObjects> {
     let (mut services, mut networks) = (Vec::new(), BTreeMap::new());
     for service in &desired.services {
-        let entry = client
-            .api()
-            .call(rpc::GET_SERVICE, &get(&service.spec.name));
+        let entry = client.call(rpc::GET_SERVICE, &get(&service.spec.name));
         match entry.await.map_err(rejected) {
             Ok(entry) => services.extend(existing_service(entry)?),
             Err(error) if error.downcast_ref() == Some(&RejectReason::Missing) => {}
@@ -131,7 +119,7 @@ pub async fn present_of(
             alone: true,
             ..Default::default()
         };
-        let entry = client.api().call(rpc::GET_NETWORK, &message);
+        let entry = client.call(rpc::GET_NETWORK, &message);
         let network = entry
             .await
             .map_err(rejected)?
@@ -157,15 +145,11 @@ fn get(reference: &str) -> wire::GetRequest {
 /// Creates a network.
 pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
     let client = session.client;
-    if spec.encrypted {
-        require_cluster_feature(client, Feature::EncryptedNetworks).await?;
-    }
     let message = wire::CreateNetworkRequest {
         spec: Some(wire::NetworkSpec::from(spec)),
         ..Default::default()
     };
     let response = client
-        .api()
         .call(rpc::CREATE_NETWORK, &message)
         .await
         .map_err(rejected)?;
@@ -190,7 +174,6 @@ pub async fn create_service(
         ..Default::default()
     };
     let response = client
-        .api()
         .call(rpc::CREATE_SERVICE, &message)
         .await
         .map_err(rejected)?;
@@ -220,7 +203,6 @@ pub async fn update_service(
         ..Default::default()
     };
     let response = client
-        .api()
         .call(rpc::UPDATE_SERVICE, &message)
         .await
         .map_err(rejected)?;
@@ -235,7 +217,6 @@ pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<
         ..Default::default()
     };
     client
-        .api()
         .call(rpc::REMOVE_SERVICE, &message)
         .await
         .map_err(rejected)?;
@@ -248,7 +229,7 @@ pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
         reference: id.to_string(),
         ..Default::default()
     };
-    let entry = client.api().once().call(rpc::GET_NETWORK, &message).await;
+    let entry = client.once().call(rpc::GET_NETWORK, &message).await;
     entry.is_ok_and(|entry| !entry.containers.is_empty())
 }
 
@@ -259,7 +240,6 @@ pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()
         ..Default::default()
     };
     client
-        .api()
         .call(rpc::REMOVE_NETWORK, &message)
         .await
         .map_err(rejected)?;

@@ -1,21 +1,21 @@
 //! Compares a stack with the cluster, applies the plan, and waits for the services.
 
 use std::collections::BTreeSet;
-use std::time::Instant;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use skep_proto::spec::ServiceSpec;
 
-use super::call::RejectReason;
+use super::call::{RejectReason, result_of_failure};
 use super::digests::Digests;
+use super::options::{DeployOptions, ReleaseOptions};
 use super::order::{OrderedDeploy, existing_services, outdated_images};
 use super::origin::ImageOptions;
 use super::session::{DeployAction, Session};
-use super::turn::{self, ReleaseOptions, Turn};
+use super::turn::{self, Turn};
 use super::wait::{Waiter, WatchedService};
 use super::{cluster, dry_run, migrations, scoped, stored};
-use crate::rollout::{RolloutResult, result_of_error, worst};
+use crate::rollout::{RolloutResult, worst};
 use crate::stack::desired::DesiredStack;
 use crate::stack::plan::{FileStep, Plan, plan};
 use crate::stack::{ambiguity, renames};
@@ -26,32 +26,9 @@ const PRUNE_DENIED: &str =
 
 const PRUNE_DEFERRED: &str = "Note: with --atomic, --prune removes services last, so no other service can take their ports, routes or volumes";
 
-/// The options of a deploy.
-#[derive(Clone, Copy)]
-pub struct DeployOptions<'a> {
-    /// Whether to remove the services that are no longer in the stack.
-    pub prune: bool,
-    /// How images are resolved.
-    pub images: ImageOptions<'a>,
-    /// Whether to return once the changes are submitted; dependencies are still waited for.
-    pub detach: bool,
-    /// When to stop waiting; the rollout continues.
-    pub deadline: Option<Instant>,
-}
-
-/// Creates or updates a stack, and returns the worst result of its services.
+/// Creates or updates a stack, and returns the worst result of its services. A caller that builds images takes its `turn`
+/// first, so that no other deploy moves their names.
 pub fn deploy<'a>(
-    session: Session<'a>,
-    desired: &'a DesiredStack,
-    options: DeployOptions<'a>,
-) -> BoxFuture<'a, RolloutResult> {
-    Box::pin(
-        async move { release(session, desired, options, &ReleaseOptions::default(), None).await },
-    )
-}
-
-/// Like [`deploy`]. A caller that builds images takes its `turn` first, so that no other deploy moves their names.
-pub fn release<'a>(
     session: Session<'a>,
     desired: &'a DesiredStack,
     options: DeployOptions<'a>,
@@ -87,14 +64,6 @@ pub fn image_changes<'a>(
         }
         Ok(changes)
     })
-}
-
-/// Converts the error of a stack operation into a rollout result.
-pub fn result_of_failure(error: anyhow::Error) -> RolloutResult {
-    match error.downcast::<RolloutResult>() {
-        Ok(end) => end,
-        Err(error) => result_of_error(&error),
-    }
 }
 
 /// Plans the changes from the current to the desired state. Only the cluster knows the content of secrets, so it
@@ -134,19 +103,6 @@ async fn build_plan(
         }
         present => present?,
     };
-    let mut features = desired
-        .services
-        .iter()
-        .flat_map(|service| service.spec.required_features());
-    if let Some(feature) = features.next() {
-        crate::client::require_cluster_feature(session.client, feature).await?;
-    }
-    let mut specs = desired.services.iter().map(|service| &service.spec);
-    if let Some(spec) =
-        specs.find(|spec| skep_proto::option::required_feature(spec, None).is_some())
-    {
-        crate::client::require_options(session.client, spec).await?;
-    }
     let mut plan = plan(desired, &present)?;
     migrations::plan_reruns(session.client, &mut plan).await?;
     let changing = plan.changing();

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use skep_client::Client;
 use skep_proto::image::{Digest, familiar};
 use skep_proto::spec::{PLATFORM_LABEL, PullPolicy, ServiceSpec};
 
 use super::cluster;
-use crate::client::Client;
 
 /// The digests of one deploy.
 #[derive(Default)]

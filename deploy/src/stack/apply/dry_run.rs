@@ -13,8 +13,6 @@ use crate::rollout::RolloutResult;
 use crate::stack::desired::{DesiredService, DesiredStack};
 use crate::stack::plan::Plan;
 
-const TOO_OLD: &str = "Warning: the managers' release cannot check a whole stack, so a refusal may come after other changes";
-
 /// What a change comes from.
 enum Source<'a> {
     Service(&'a DesiredService),
@@ -44,18 +42,11 @@ pub async fn check(
             change: Some(change),
         })
         .collect();
-    let response = session
-        .client
-        .api()
-        .upload_all(rpc::CHECK_CHANGES, &changes);
+    let response = session.client.upload_all(rpc::CHECK_CHANGES, &changes);
     let refusal = match response.await {
         Ok(response) => response.refusal,
         // A read token may compare, and can change nothing.
         Err(error) if error.code == Code::PermissionDenied => None,
-        Err(error) if error.code == Code::Unimplemented => {
-            session.observer.notice(TOO_OLD);
-            None
-        }
         Err(error) => return Err(result_of_call(&error).into()),
     };
     let Some(wire::ChangeRefusal {

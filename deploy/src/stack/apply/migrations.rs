@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::rollout::{Request, RequestKind, Until};
 use skep_proto::spec::{RestartCondition, RestartPolicy, ServiceSpec};
 use skep_proto::task::Task;
@@ -13,7 +13,6 @@ use super::cluster::{self, ApplyMode};
 use super::origin::Origin;
 use super::turn::Turn;
 use super::wait::{Waiter, WatchedService};
-use crate::client::Client;
 use crate::rollout::{RolloutResult, follow};
 use crate::stack::plan::Plan;
 
@@ -53,7 +52,7 @@ async fn may_be_running(client: &Client, watched: &WatchedService) -> anyhow::Re
         services: vec![watched.id.to_string()],
         ..Default::default()
     };
-    let response = client.api().list_tasks(request).await.map_err(rejected)?;
+    let response = client.list_tasks(request).await.map_err(rejected)?;
     let tasks = response.tasks.into_iter().filter_map(|entry| entry.task);
     let tasks = tasks.map(Task::try_from).collect::<Result<Vec<_>, _>>()?;
     let last = tasks.iter().max_by_key(|task| task.created);
@@ -104,7 +103,6 @@ pub(super) async fn complete(
         };
         let entry = session
             .client
-            .api()
             .call(rpc::GET_SERVICE, &request)
             .await
             .map_err(rejected)?;

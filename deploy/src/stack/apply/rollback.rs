@@ -6,8 +6,7 @@ use futures_util::future::BoxFuture;
 use skep_client::rpc;
 use skep_proto::wire;
 
-use super::call::rejected;
-use super::deploy::result_of_failure;
+use super::call::{rejected, result_of_failure};
 use super::session::Session;
 use super::turn::Turn;
 use crate::rollout::RolloutResult;
@@ -40,7 +39,6 @@ async fn run(
 ) -> anyhow::Result<RolloutResult> {
     let begun = session
         .client
-        .api()
         .call(rpc::BEGIN_RELEASE, &request)
         .await
         .map_err(rejected)?;

@@ -1,10 +1,5 @@
 //! Deploys a stack with a deploy token, which can only update existing services within its limits.
 
-use skep_client::rpc;
-use skep_proto::level::ClusterFeature;
-use skep_proto::wire;
-
-use super::call::rejected;
 use super::cluster::{self, ApplyMode};
 use super::origin::{self, ImageOptions, Origin};
 use super::session::Session;
@@ -26,23 +21,6 @@ pub async fn compared(
              with the role admin, or on a manager"
         );
         return Err(RolloutResult::Refused(text).into());
-    }
-    // An older manager would refuse a deploy token the settings of a migration.
-    if let Some(name) = plan.migrations.first() {
-        let request = wire::GetRequest {
-            reference: name.clone(),
-            read: None,
-        };
-        let entry = session.client.api().call(rpc::GET_SERVICE, &request).await;
-        if entry.map_err(rejected)?.feature_level < ClusterFeature::StackReleases.level() {
-            let runs_once = |name: &String| {
-                present
-                    .services
-                    .iter()
-                    .any(|service| service.spec.name == *name && service.spec.runs_once())
-            };
-            plan.migrations.retain(runs_once);
-        }
     }
     super::migrations::plan_reruns(session.client, &mut plan).await?;
 

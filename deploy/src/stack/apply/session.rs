@@ -1,8 +1,8 @@
 //! What a stack operation needs from its caller.
 
 use serde::Serialize;
+use skep_client::Client;
 
-use crate::client::Client;
 use crate::rollout::{RolloutResult, SlotProgress};
 
 /// The cluster and the caller of a stack operation.

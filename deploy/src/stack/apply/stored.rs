@@ -1,14 +1,12 @@
 //! The secret and config calls of a stack.
 
 use anyhow::Context;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
 use skep_proto::ids::ServiceId;
-use skep_proto::level::Feature;
 use skep_proto::wire::{self, WireId};
 
 use super::call::rejected;
-use crate::client::{Client, require_cluster_feature};
 use crate::stack::desired::DesiredFile;
 use crate::stack::plan::FileStep;
 
@@ -21,7 +19,6 @@ pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
             stale: false,
         };
         let response = client
-            .api()
             .call(rpc::LIST_FILES, &message)
             .await
             .map_err(rejected)?;
@@ -45,9 +42,6 @@ pub async fn create(
         labels: wanted.labels.clone(),
         template: wanted.template,
     };
-    if spec.template {
-        require_cluster_feature(client, Feature::Templates).await?;
-    }
     let message = wire::CreateFileRequest {
         kind: wire::FileKind::from(kind).into(),
         spec: Some((&spec).into()),
@@ -55,7 +49,6 @@ pub async fn create(
         ..Default::default()
     };
     let response = client
-        .api()
         .call(rpc::CREATE_FILE, &message)
         .await
         .map_err(rejected)?;
@@ -85,8 +78,8 @@ pub async fn renew(
     Ok(rotate(client, step, changing, DryRun::No).await?.services)
 }
 
-/// Updates any service that still lacks the new content, and returns whether there was one. An older manager skips
-/// some, and so may a concurrent deploy.
+/// Updates any service that still lacks the new content, and returns whether there was one. A concurrent deploy may
+/// have made the rotation skip it.
 pub async fn update_outdated(client: &Client, renewed: &[FileStep]) -> anyhow::Result<bool> {
     let mut updated = false;
     for step in renewed {
@@ -120,7 +113,6 @@ async fn rotate(
         ..Default::default()
     };
     client
-        .api()
         .call(rpc::ROTATE_FILE, &message)
         .await
         .map_err(rejected)
@@ -134,7 +126,6 @@ pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
         ..Default::default()
     };
     client
-        .api()
         .call(rpc::REMOVE_FILE, &message)
         .await
         .map_err(rejected)?;

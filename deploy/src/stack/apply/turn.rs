@@ -1,7 +1,6 @@
 //! The client's side of a release: waits for its turn, keeps the lease, and reports the managers' verdict.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
@@ -9,8 +8,8 @@ use skep_client::{Code, RpcError, rpc};
 use skep_proto::wire;
 use skep_proto::wire::{ReleasePhase, ReleaseStep};
 
-use super::call::{rejected, result_of_call};
-use super::deploy::{DeployOptions, result_of_failure};
+use super::call::{rejected, result_of_call, result_of_failure};
+use super::options::{DeployOptions, ReleaseOptions};
 use super::session::Session;
 use crate::rollout::RolloutResult;
 use crate::stack::desired::DesiredStack;
@@ -21,19 +20,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 const SUMMARY_LENGTH: usize = 500;
 const DATA_NOTE: &str =
     "Note: a rollback runs no migration and restores no data; what a migration has changed stays";
-
-/// What the history records about a deploy, and what a failure does.
-#[derive(Clone, Debug, Default)]
-pub struct ReleaseOptions {
-    /// Roll all services back if one fails.
-    pub atomic: bool,
-    /// Why it is made.
-    pub reason: String,
-    /// The commit of its files.
-    pub commit: String,
-    /// The ID of the first release that was begun with these options, for [`Turn::resume`].
-    begun: Arc<OnceLock<Vec<u8>>>,
-}
 
 /// The right to change a stack. It expires soon after its holder is gone.
 pub struct Turn<'a> {
@@ -52,16 +38,10 @@ pub(super) async fn settled_release(
 ) -> anyhow::Result<Option<u64>> {
     let request = wire::ListReleasesRequest {
         stack: stack.to_owned(),
-        ..Default::default()
     };
-    let history = match session
-        .client
-        .api()
-        .call(rpc::LIST_RELEASES, &request)
-        .await
-    {
+    let history = match session.client.call(rpc::LIST_RELEASES, &request).await {
         // The plan gives the more exact refusal.
-        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
+        Err(error) if error.code == Code::PermissionDenied => {
             return Ok(Some(0));
         }
         history => history.map_err(rejected)?,
@@ -104,7 +84,7 @@ impl<'a> Turn<'a> {
         ))
     }
 
-    /// For a deploy that changes nothing, or a cluster that records no releases.
+    /// For a deploy that changes nothing.
     pub(super) fn unrecorded(session: Session<'a>, stack: &str, deadline: Option<Instant>) -> Self {
         Self {
             session,
@@ -134,7 +114,6 @@ impl<'a> Turn<'a> {
                 .map(|needed| needed.service.clone())
                 .collect(),
             is_migration: migrations.contains(&service.spec.name),
-            ..Default::default()
         });
         let timeout = options
             .deadline
@@ -150,27 +129,18 @@ impl<'a> Turn<'a> {
             ..Default::default()
         };
 
-        let mut turn = Self::unrecorded(session, &desired.stack, options.deadline);
-        match session
-            .client
-            .api()
-            .call(rpc::BEGIN_RELEASE, &request)
-            .await
-        {
-            Err(error) if error.code == Code::Unimplemented && !release.atomic => return Ok(turn),
-            response => {
-                let id = response.map_err(rejected)?.release;
-                release.begun.get_or_init(|| id.clone());
-                turn.id = Some(id);
-            }
-        }
+        let response = session.client.call(rpc::BEGIN_RELEASE, &request).await;
+        let id = response.map_err(rejected)?.release;
+        release.begun.get_or_init(|| id.clone());
+
+        let mut turn = Self::of(session, &desired.stack, id, options.deadline);
         turn.number = turn.wait_in_queue().await?.number;
         Ok(turn)
     }
 
     /// Whether no other release has come since the one with this number.
     pub(super) fn follows(&self, number: u64) -> bool {
-        self.id.is_none() || self.number == number.saturating_add(1)
+        self.number == number.saturating_add(1)
     }
 
     async fn advance(
@@ -185,11 +155,9 @@ impl<'a> Turn<'a> {
             step: step.into(),
             error: error.chars().take(SUMMARY_LENGTH).collect(),
             wait_while: wait_while.into(),
-            ..Default::default()
         };
         self.session
             .client
-            .api()
             .call(rpc::ADVANCE_RELEASE, &request)
             .await
     }

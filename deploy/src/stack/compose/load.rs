@@ -1,5 +1,7 @@
 //! Loads a project: reads its files, resolves `include` and `extends`, interpolates variables and merges. Pure.
 
+mod extend;
+
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,10 +11,11 @@ use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
 
 use super::budget::Budget;
 use super::canonical::{self, PathBase};
+use super::input::{ProjectEnv, Request, decode, unreadable};
 use super::interpolate::{Findings, interpolate};
 use super::tree::{Entry, Map, Node, Value};
 use super::variables::EnvFile;
-use super::{extend, keys, merge, parse, project, uninterpolated};
+use super::{keys, merge, parse, project, uninterpolated};
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// The files to look for if none is given; the first that exists is used.
@@ -22,27 +25,6 @@ const DEFAULT_FILES: [&str; 4] = [
     "docker-compose.yaml",
     "docker-compose.yml",
 ];
-
-/// A project's access to files and environment variables. The CLI supplies the real ones, a test its own.
-pub struct ProjectEnv<'a> {
-    /// Reads a file.
-    pub read: &'a dyn Fn(&Path) -> io::Result<Vec<u8>>,
-    /// The caller's environment variables.
-    pub variables: BTreeMap<String, String>,
-    /// The base directory for relative file names.
-    pub directory: PathBuf,
-}
-
-/// What to load.
-#[derive(Clone, Debug, Default)]
-pub struct Request {
-    /// Compose files; the first one's directory is the project directory. `-` is the standard input.
-    pub files: Vec<PathBuf>,
-    /// Environment files to use instead of `.env`.
-    pub env_files: Vec<PathBuf>,
-    /// Profiles to enable; `*` enables all.
-    pub profiles: BTreeSet<String>,
-}
 
 /// A project, normalized to long forms.
 #[derive(Clone, Debug)]
@@ -113,6 +95,19 @@ impl Project {
         Ok(Self::read(request, around, false)?.0)
     }
 
+    /// Merges the files of `request` into one that keeps their variables. Returns its text and the warnings.
+    ///
+    /// # Errors
+    /// Fails with the first error and its location.
+    pub fn merge_uninterpolated(
+        request: &Request,
+        around: &ProjectEnv<'_>,
+    ) -> Result<(String, Vec<String>), ComposeError> {
+        let (project, _) = Self::read_as(request, around, true, true)?;
+        // The writer escapes each dollar sign, and these values were never unescaped.
+        Ok((project.canonical().replace("$$", "$"), project.warnings))
+    }
+
     /// With `builds`, the `build` sections stay. Also returns all defined secrets, even those that no service uses.
     pub(in crate::stack) fn read(
         request: &Request,
@@ -122,7 +117,7 @@ impl Project {
         Self::read_as(request, around, builds, false)
     }
 
-    pub(super) fn read_as(
+    fn read_as(
         request: &Request,
         around: &ProjectEnv<'_>,
         builds: bool,
@@ -502,20 +497,4 @@ fn same(one: &Node, other: &Node) -> bool {
         (Value::Text { text: one, .. }, Value::Text { text: other, .. }) => one == other,
         (one, other) => one == other,
     }
-}
-
-/// Returns the error for a file that cannot be read.
-pub(super) fn unreadable(at: &SourceLocation, file: &str, error: &io::Error) -> ComposeError {
-    let reason = match error.kind() {
-        io::ErrorKind::NotFound => "does not exist".to_owned(),
-        _ => format!("cannot be read: {error}"),
-    };
-    ComposeError::new(at, format!("file {file} {reason}"))
-}
-
-pub(super) fn decode(bytes: &[u8], file: &str) -> Result<String, ComposeError> {
-    skep_proto::text::decode(bytes).ok_or_else(|| {
-        let text = "the file is not UTF-8, nor UTF-16 with a byte-order mark";
-        ComposeError::new(&SourceLocation::whole(file), text)
-    })
 }

@@ -9,7 +9,7 @@ use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
 
 use super::budget::Budget;
-use super::load::{ProjectEnv, Request, decode, unreadable};
+use super::input::{ProjectEnv, Request, decode, unreadable};
 use super::merge;
 use super::order::order;
 use super::tree::{Entry, Map, Node, Value};

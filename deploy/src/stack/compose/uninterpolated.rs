@@ -3,24 +3,8 @@
 //! Only values are interpolated. So a variable that a long form has moved into a key must return to a list.
 
 use super::canonical::BUILD_DIRECTORY;
-use super::load::{Project, ProjectEnv, Request};
 use super::tree::{Map, MergeTag, Node, Value};
 use crate::stack::location::ComposeError;
-
-impl Project {
-    /// Merges the files of `request` into one that keeps their variables. Returns its text and the warnings.
-    ///
-    /// # Errors
-    /// Fails with the first error and its location.
-    pub fn merge_uninterpolated(
-        request: &Request,
-        around: &ProjectEnv<'_>,
-    ) -> Result<(String, Vec<String>), ComposeError> {
-        let (project, _) = Self::read_as(request, around, true, true)?;
-        // The writer escapes each dollar sign, and these values were never unescaped.
-        Ok((project.canonical().replace("$$", "$"), project.warnings))
-    }
-}
 
 /// Escapes the dollar signs in a file's keys, which tells them from those of variables.
 pub fn escape_keys(node: &mut Node) {

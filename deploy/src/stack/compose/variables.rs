@@ -19,26 +19,6 @@ const MAX_NAMED: usize = 10;
 
 type Variables = Vec<(String, String)>;
 
-/// Parses variables from `text`. A name without a value takes it from `known`, or is skipped. A reference to an unset
-/// variable adds to `warnings`, since it may be a dollar sign in a password.
-///
-/// # Errors
-/// Fails with the file, line and cause.
-pub fn parse_variables(
-    file: &str,
-    text: &str,
-    known: &BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
-) -> Result<Variables, ComposeError> {
-    let source = EnvFile {
-        file,
-        known,
-        earlier: &BTreeMap::new(),
-        budget: &Budget::default(),
-    };
-    source.dotenv(text, warnings)
-}
-
 /// An environment file, and the variables that it can refer to.
 pub struct EnvFile<'a> {
     /// Its name in messages.

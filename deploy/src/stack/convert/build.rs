@@ -53,27 +53,16 @@ pub struct ServiceBuild {
     pub no_cache: bool,
     /// Whether base images are pulled even if the node has them.
     pub pull: bool,
-}
-
-/// A [`ServiceBuild`] with its `additional_contexts`.
-pub struct StackBuild {
-    /// The other keys.
-    pub service: ServiceBuild,
-    /// By their names in the Dockerfile.
+    /// The `additional_contexts`, by their names in the Dockerfile.
     pub contexts: BTreeMap<String, BuildContext>,
 }
 
-impl StackBuild {
+impl ServiceBuild {
     /// Returns the path of the Dockerfile, if the section names one. In a repository it stays relative.
     pub fn dockerfile(&self) -> Option<PathBuf> {
-        let ServiceBuild {
-            context,
-            dockerfile,
-            ..
-        } = &self.service;
-        let name = dockerfile.as_ref()?;
-        Some(if context.is_absolute() {
-            context.join(name)
+        let name = self.dockerfile.as_ref()?;
+        Some(if self.context.is_absolute() {
+            self.context.join(name)
         } else {
             name.into()
         })
@@ -94,34 +83,11 @@ pub enum BuildContext {
 ///
 /// # Errors
 /// Fails with the first error and its location.
-pub fn load_with_builds(
-    stack: &str,
-    request: &Request,
-    around: &ProjectEnv<'_>,
-) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
-    let (project, builds) = load_builds(stack, request, around)?;
-    if let Some(build) = builds.iter().find(|build| !build.contexts.is_empty()) {
-        let text = format!(
-            "services.{}.build.additional_contexts: it is not supported",
-            build.service.service
-        );
-        return Err(ComposeError::new(&project.root.at, text));
-    }
-    Ok((
-        project,
-        builds.into_iter().map(|build| build.service).collect(),
-    ))
-}
-
-/// Like [`load_with_builds`], with `additional_contexts`.
-///
-/// # Errors
-/// Fails with the first error and its location.
 pub fn load_builds(
     stack: &str,
     request: &Request,
     around: &ProjectEnv<'_>,
-) -> Result<(Project, Vec<StackBuild>), ComposeError> {
+) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
     let (mut project, secrets) = Project::read(request, around, true)?;
     let (mut builds, warnings) = (Vec::new(), RefCell::default());
     let images = BTreeMap::from_iter(services(&mut project.root).map(|(name, service)| {
@@ -147,17 +113,15 @@ pub fn load_builds(
             let (id, content) = secret(&used, secrets.as_ref(), &project.variables.0, around)?;
             build.secrets.insert(id, content);
         }
-        builds.push(StackBuild {
-            service: build,
-            contexts: contexts(&fields, &images)?,
-        });
+        build.contexts = contexts(&fields, &images)?;
+        builds.push(build);
     }
     Ok((project, builds))
 }
 
 /// A project whose images are not built.
 pub struct Preview {
-    /// As [`load_with_builds`] returns it.
+    /// As [`load_builds`] returns it.
     pub project: Project,
     /// The project as one file, with its `build` sections and their secrets.
     pub canonical: String,
@@ -165,7 +129,7 @@ pub struct Preview {
     pub built: BTreeMap<String, bool>,
 }
 
-/// Loads a project as [`load_with_builds`] does, but reads no secret of a build. A key that cannot be built is a warning.
+/// Loads a project as [`load_builds`] does, but reads no secret of a build. A key that cannot be built is a warning.
 ///
 /// # Errors
 /// Fails with the first error and its location.
@@ -345,7 +309,7 @@ mod tests {
     use super::*;
 
     fn load(first: &str, second: &str) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
-        with_files(first, second, load_with_builds)
+        with_files(first, second, load_builds)
     }
 
     fn with_files<T>(

@@ -12,9 +12,9 @@ use skep_proto::spec::{
 use super::fields::Fields;
 use super::{Names, container, deploy};
 use crate::stack::compose;
+use crate::stack::desired::ServiceKeys;
 use crate::stack::desired::{Condition, Dependency, DesiredService, NAMESPACE};
 use crate::stack::location::ComposeError;
-use crate::stack::validate::ServiceKeys;
 
 /// The label that records the image as written in the file.
 const IMAGE: &str = "com.docker.stack.image";

@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 
 use skep_proto::limits::YAML_DEPTH;
 
-use super::budget::Extent;
-use super::canonical::directory_of;
-use super::load::Loader;
-use super::merge;
-use super::tree::{Map, Node, Value};
+use super::Loader;
+use crate::stack::compose::budget::Extent;
+use crate::stack::compose::canonical::directory_of;
+use crate::stack::compose::merge;
+use crate::stack::compose::tree::{Map, Node, Value};
 use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
 /// Merges every service of a document onto the service that it extends.

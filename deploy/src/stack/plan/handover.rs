@@ -6,7 +6,7 @@ use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
-use super::plan::Step;
+use super::Step;
 
 /// The host and prefix of each route.
 fn routes(spec: &ServiceSpec) -> BTreeSet<String> {

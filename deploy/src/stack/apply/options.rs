@@ -1,0 +1,44 @@
+//! What the caller of a deploy chooses.
+
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use super::origin::ImageOptions;
+
+/// The options of a deploy.
+#[derive(Clone, Copy)]
+pub struct DeployOptions<'a> {
+    /// Whether to remove the services that are no longer in the stack.
+    pub prune: bool,
+    /// How images are resolved.
+    pub images: ImageOptions<'a>,
+    /// Whether to return once the changes are submitted; dependencies are still waited for.
+    pub detach: bool,
+    /// When to stop waiting; the rollout continues.
+    pub deadline: Option<Instant>,
+}
+
+/// What the history records about a deploy, and what a failure does.
+#[derive(Clone, Debug)]
+pub struct ReleaseOptions {
+    /// Roll all services back if one fails.
+    pub atomic: bool,
+    /// Why it is made.
+    pub reason: String,
+    /// The commit of its files.
+    pub commit: String,
+    /// The ID of the first release that was begun with these options, for `Turn::resume`.
+    pub(super) begun: Arc<OnceLock<Vec<u8>>>,
+}
+
+impl ReleaseOptions {
+    /// Returns the options of a release that has not begun.
+    pub fn new(atomic: bool, reason: String, commit: String) -> Self {
+        Self {
+            atomic,
+            reason,
+            commit,
+            begun: Arc::default(),
+        }
+    }
+}
