@@ -1,13 +1,11 @@
 //! The skep client: the whole grammar, and every command that works through a context. It runs on Linux and macOS.
 //!
-//! This crate is internal. Its stable paths are the re-exports in `skep_cli`, which adds the node's commands through
-//! [`node`].
+//! `skep_cli` adds the node's commands through [`node`].
 
 pub mod args;
 pub mod commands;
-mod compat;
-pub mod endpoint;
-pub mod login;
+mod endpoint;
+mod login;
 pub mod node;
 pub mod output;
 mod terminal;

@@ -3,6 +3,7 @@
 #![expect(missing_docs, reason = "these are public only for skep-cli")]
 
 pub mod check;
+pub mod demo;
 pub mod install;
 pub mod lab;
 pub mod ports;
@@ -13,13 +14,11 @@ use std::process::ExitCode;
 use std::sync::OnceLock;
 
 use anyhow::Context;
-use skep_client::rpc;
-use skep_deploy::client::Client;
-use skep_machine::daemon::{DaemonArgs, EngineApiArgs};
+use skep_client::{Client, rpc};
+use skep_machine::daemon::DaemonArgs;
 use skep_proto::state_file::BackupError;
 use skep_proto::wire::{self, ContainerState};
 
-use crate::commands::grammar::DemoArgs;
 pub use crate::commands::image::local::confirm;
 pub use crate::commands::system::dial_stdio::connect as connect_stdio;
 pub use crate::endpoint::access::advice as access_advice;
@@ -35,14 +34,12 @@ static NODE: OnceLock<&dyn Node> = OnceLock::new();
 pub enum LocalCommand {
     Daemon {
         args: Box<DaemonArgs>,
-        engine_api: EngineApiArgs,
         /// The global `--host`.
         host: Option<String>,
     },
     Lab(lab::LabArgs),
-    Demo(DemoArgs),
+    Demo(demo::DemoArgs),
     Check(check::CheckArgs),
-    FixFirewall,
     Machine(install::MachineCommand),
 }
 
@@ -85,7 +82,7 @@ pub(crate) fn release_file(architecture: &str) -> String {
 
 /// Returns the containers that keep skep from being uninstalled.
 pub async fn running(client: &Client) -> anyhow::Result<Vec<wire::ContainerEntry>> {
-    let mut running = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
+    let mut running = client.query(rpc::LIST_CONTAINERS).await?.containers;
     running.retain(|container| {
         matches!(
             container.state(),

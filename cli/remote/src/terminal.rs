@@ -15,14 +15,14 @@ const READ_AHEAD: usize = 4;
 const CHUNK: usize = 16 << 10;
 
 /// Keeps the terminal in raw mode. Dropping it restores the settings, on every exit path.
-pub struct RawMode(Termios);
+pub(crate) struct RawMode(Termios);
 
 impl RawMode {
     /// Puts the terminal of the standard input into raw mode.
     ///
     /// # Errors
     /// Fails if the standard input is not a terminal.
-    pub fn begin() -> anyhow::Result<Self> {
+    pub(crate) fn begin() -> anyhow::Result<Self> {
         let input = io::stdin();
         if !input.is_terminal() {
             bail!("the standard input is not a terminal; omit --tty (-t)");
@@ -45,14 +45,14 @@ impl Drop for RawMode {
 }
 
 /// Keeps terminal echo off until it is dropped.
-pub struct NoEcho(Termios, OwnedFd);
+pub(crate) struct NoEcho(Termios, OwnedFd);
 
 impl NoEcho {
     /// Turns off echo on the terminal of the standard input.
     ///
     /// # Errors
     /// Fails if the standard input is not a terminal.
-    pub fn begin() -> anyhow::Result<Self> {
+    pub(crate) fn begin() -> anyhow::Result<Self> {
         Self::on(io::stdin().as_fd().try_clone_to_owned()?)
     }
 
@@ -77,7 +77,7 @@ impl Drop for NoEcho {
 /// Returns a channel with the data of the standard input; it closes at end of file.
 ///
 /// A detached thread does the reading, because a terminal read cannot be cancelled and must not block exit.
-pub fn input() -> mpsc::Receiver<Vec<u8>> {
+pub(crate) fn input() -> mpsc::Receiver<Vec<u8>> {
     let (sender, receiver) = mpsc::channel(READ_AHEAD);
     std::thread::spawn(move || {
         let mut chunk = vec![0; CHUNK];

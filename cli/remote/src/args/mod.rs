@@ -3,11 +3,9 @@
 mod labels;
 pub mod objects;
 pub(crate) mod options;
-pub(crate) mod profiles;
 pub mod read;
+pub(crate) mod security;
 
-#[doc(hidden)]
-pub use crate::compat::in_args::*;
 pub use crate::output::Format;
 
 /// The daemon's default client socket.

@@ -7,7 +7,7 @@ pub use crate::output::ListArgs;
 
 /// Objects to show in full.
 #[derive(Args, Debug)]
-pub struct InspectArgs {
+pub(crate) struct InspectArgs {
     /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
@@ -21,7 +21,7 @@ pub struct InspectArgs {
 
 impl InspectArgs {
     /// Returns the requested output format.
-    pub fn form(&self) -> Format {
+    pub(crate) fn form(&self) -> Format {
         if self.pretty {
             Format::Table
         } else {
@@ -32,7 +32,7 @@ impl InspectArgs {
 
 /// Objects to remove.
 #[derive(Args, Debug)]
-pub struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
@@ -40,11 +40,19 @@ pub struct RemoveArgs {
 
 /// The options that `image prune` and `builder prune` share.
 #[derive(Args, Debug)]
-pub struct PruneOptions {
+pub(crate) struct PruneOptions {
     /// Only images created, or cache last used, before a time: until=24h or until=2026-03-01T12:00:00Z.
     #[arg(long, value_name = "until=WHEN", value_parser = super::read::until)]
     pub filter: Option<u64>,
     /// Do not prompt for confirmation.
     #[arg(long, short)]
     pub force: bool,
+}
+
+/// The flag that the `ps` commands of services, nodes and stacks share.
+#[derive(Args, Debug)]
+pub(crate) struct NamingArgs {
+    /// Show the IDs of services and nodes instead of their names.
+    #[arg(long)]
+    pub(crate) no_resolve: bool,
 }

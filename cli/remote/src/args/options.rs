@@ -33,9 +33,9 @@ impl FromArgMatches for OptionArgs {
 
             let value = Vec::from_iter(values.cloned()).join(option::SEPARATOR);
             if value == option::AUTO {
-                labels.remove.push(option.label.to_owned());
+                labels.remove.push(option.label);
             } else {
-                labels.add.push(format!("{}={value}", option.label));
+                labels.add.push((option.label, value));
             }
         }
         Ok(Self { labels })

@@ -3,7 +3,7 @@
 pub mod container;
 pub mod file;
 pub mod mount;
-pub mod remove;
+pub(crate) mod remove;
 
 #[path = "read_streams.rs"]
 mod streams;
@@ -12,7 +12,7 @@ use skep_proto::constraint::Key;
 use skep_proto::port::{self, host_address};
 use skep_proto::spec::{PortSpec, Protocol, PublishMode};
 
-pub use streams::{Keys, Tail, keys, moment, tail, until};
+pub(crate) use streams::{Keys, Tail, keys, moment, tail, until};
 
 pub use skep_proto::pair::{generic, label};
 pub use skep_proto::unit::{bytes, cpus, duration, share, signal};
@@ -193,7 +193,7 @@ pub fn network(text: &str) -> Result<NetworkArg, String> {
 ///
 /// # Errors
 /// Fails if the syntax is invalid.
-pub fn scale(text: &str) -> Result<(String, u32), String> {
+pub(crate) fn scale(text: &str) -> Result<(String, u32), String> {
     let invalid = || format!("\"{text}\" is not SERVICE=REPLICAS");
     let (service, replicas) = text.split_once('=').ok_or_else(invalid)?;
     if service.is_empty() {
@@ -209,7 +209,7 @@ pub fn scale(text: &str) -> Result<(String, u32), String> {
 ///
 /// # Errors
 /// Fails if the kind is missing or the amount is not a number.
-pub fn reserved(text: &str) -> Result<(String, u64), String> {
+pub(crate) fn reserved(text: &str) -> Result<(String, u64), String> {
     let (kind, _) = generic(text)?;
     let amount = text.rsplit('=').next().unwrap_or_default().trim();
     let amount = amount.parse().map_err(|_| {
@@ -222,7 +222,7 @@ pub fn reserved(text: &str) -> Result<(String, u64), String> {
 ///
 /// # Errors
 /// Fails if the prefix is missing or the key is invalid.
-pub fn preference(text: &str) -> Result<Key, String> {
+pub(crate) fn preference(text: &str) -> Result<Key, String> {
     let key = text.strip_prefix("spread=").ok_or_else(|| {
         format!(
             "\"{text}\" is not a preference; expected spread=KEY, such as spread=node.labels.zone"

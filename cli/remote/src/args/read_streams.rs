@@ -8,17 +8,17 @@ use jiff::tz::TimeZone;
 
 /// The number of lines from the end of a log; `None` means all.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Tail(pub Option<u64>);
+pub(crate) struct Tail(pub Option<u64>);
 
 /// The bytes that a terminal sends for a key sequence; empty disables the sequence.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Keys(pub Vec<u8>);
+pub(crate) struct Keys(pub Vec<u8>);
 
 /// Parses a number of lines, or `all`.
 ///
 /// # Errors
 /// Fails on any other text.
-pub fn tail(text: &str) -> Result<Tail, String> {
+pub(crate) fn tail(text: &str) -> Result<Tail, String> {
     if text == "all" {
         return Ok(Tail(None));
     }
@@ -32,7 +32,7 @@ pub fn tail(text: &str) -> Result<Tail, String> {
 ///
 /// # Errors
 /// Fails if the syntax is invalid or the time is before 1970.
-pub fn moment(text: &str) -> Result<u64, String> {
+pub(crate) fn moment(text: &str) -> Result<u64, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     moment_at(text, now.unwrap_or_default())
 }
@@ -79,7 +79,7 @@ fn local(text: &str) -> Result<Timestamp, jiff::Error> {
 ///
 /// # Errors
 /// Fails on another filter or an invalid time.
-pub fn until(text: &str) -> Result<u64, String> {
+pub(crate) fn until(text: &str) -> Result<u64, String> {
     let at = text.strip_prefix("until=").ok_or_else(|| {
         format!("\"{text}\": images can be filtered only by age, as in until=24h or until=2026-03-01T12:00:00Z")
     })?;
@@ -90,7 +90,7 @@ pub fn until(text: &str) -> Result<u64, String> {
 ///
 /// # Errors
 /// Fails if a key is invalid.
-pub fn keys(text: &str) -> Result<Keys, String> {
+pub(crate) fn keys(text: &str) -> Result<Keys, String> {
     skep_docker::detach::keys(text).map(Keys)
 }
 

@@ -18,16 +18,16 @@ use tokio_util::io::ReaderStream;
 const CHUNK: usize = 256 << 10;
 
 /// Returns the path unless it stands for a standard stream.
-pub fn file_path(path: Option<&Path>) -> Option<&Path> {
+pub(crate) fn file_path(path: Option<&Path>) -> Option<&Path> {
     path.filter(|it| *it != Path::new("-"))
 }
 
 /// An archive to send to the daemon.
-pub struct Input(Box<dyn AsyncRead + Send + Unpin>);
+pub(crate) struct Input(Box<dyn AsyncRead + Send + Unpin>);
 
 impl Input {
     /// Opens a file, or standard input.
-    pub async fn open(path: Option<&Path>) -> anyhow::Result<Self> {
+    pub(crate) async fn open(path: Option<&Path>) -> anyhow::Result<Self> {
         let Some(path) = file_path(path) else {
             return Ok(Self(Box::new(tokio::io::stdin())));
         };
@@ -37,7 +37,7 @@ impl Input {
     }
 
     /// Streams the bytes of each chunk, or the text of the read error that ends the stream.
-    pub fn chunks(self) -> impl Stream<Item = (Bytes, String)> {
+    pub(crate) fn chunks(self) -> impl Stream<Item = (Bytes, String)> {
         ReaderStream::with_capacity(self.0, CHUNK).map(|chunk| match chunk {
             Ok(bytes) => (bytes, String::new()),
             Err(error) => (Bytes::new(), error.to_string()),
@@ -46,7 +46,7 @@ impl Input {
 }
 
 /// An archive that the daemon sends.
-pub struct Output {
+pub(crate) struct Output {
     file: File,
     /// For messages.
     name: String,
@@ -57,7 +57,7 @@ pub struct Output {
 
 impl Output {
     /// Prepares to write to standard output, a pipe, a device, or a new file with the permissions `mode`.
-    pub fn create(path: Option<&Path>, mode: u32) -> anyhow::Result<Self> {
+    pub(crate) fn create(path: Option<&Path>, mode: u32) -> anyhow::Result<Self> {
         let path = file_path(path);
         let name = path.map_or("standard output".to_owned(), |it| it.display().to_string());
         let opened = match path {
@@ -82,7 +82,7 @@ impl Output {
         })
     }
 
-    pub fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.file
             .write_all(bytes)
             .map_err(|error| self.failed(&error))?;
@@ -91,7 +91,7 @@ impl Output {
     }
 
     /// Makes a file durable and gives it its name.
-    pub fn finish(self) -> anyhow::Result<()> {
+    pub(crate) fn finish(self) -> anyhow::Result<()> {
         let committed = self.pending.iter().try_for_each(|it| it.commit(&self.file));
         committed.map_err(|error| self.failed(&error))
     }

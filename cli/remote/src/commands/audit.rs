@@ -95,7 +95,7 @@ pub(super) async fn run(client: &Client, args: AuditArgs) -> anyhow::Result<Exit
         query.limit = u32::try_from(left)
             .unwrap_or(u32::MAX)
             .min(wire::AuditQuery::MAX_LIMIT);
-        let page = client.api().call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
+        let page = client.call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
         let count = page.entries.len() as u64;
         query.before_ns = page.entries.last().map(|entry| entry.at_ns);
         rows.extend(page.entries.into_iter().map(AuditRow::from));

@@ -17,7 +17,7 @@ use skep_proto::time::WallTime;
 use skep_proto::unit::{bytes_text, duration_text};
 use skep_proto::wire;
 
-use super::client::{Client, code_of};
+use super::client::{Client, code_of, show_warnings};
 use super::rows::{self, ago};
 use crate::output::{self, Column};
 use args::{BackupCommand, CheckArgs, ConfigArgs, LsArgs, NowArgs, RmArgs};
@@ -122,28 +122,7 @@ fn short(id: &str) -> &str {
     id.get(..ID_DIGITS).unwrap_or(id)
 }
 
-fn warn(warnings: &[String]) {
-    for warning in warnings {
-        output::notice(&format!("Warning: {warning}"));
-    }
-}
-
-/// Fails if the leader's release would ignore the fields of feature level 9 in a request.
-async fn require_proofs(client: &Client) -> anyhow::Result<()> {
-    let request = wire::GetRepositoryCheckRequest::default();
-    match client.api().call(rpc::GET_REPOSITORY_CHECK, &request).await {
-        Err(error) if error.code == Code::NotFound => Ok(()),
-        Err(error) if error.code == Code::Unimplemented => {
-            bail!("the managers do not support this option yet; upgrade them first")
-        }
-        response => Ok(response.map(drop)?),
-    }
-}
-
 async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode> {
-    if args.append_only.is_some() || args.cacert_secret.is_some() || args.check_schedule.is_some() {
-        require_proofs(client).await?;
-    }
     let message = wire::ConfigureBackupsRequest {
         disable: args.disable,
         settings: Some(wire::BackupSettings {
@@ -157,11 +136,10 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             append_only: args.append_only,
             cacert_secret: args.cacert_secret,
             check_schedule: args.check_schedule,
-            ..Default::default()
         }),
         ..Default::default()
     };
-    let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
+    let response = client.call(rpc::CONFIGURE_BACKUPS, &message).await?;
     let Some(settings) = response.settings else {
         output::line(
             "The cluster has no repository for backups. Set one with: skep backup config --repository LOCATION --password-secret SECRET",
@@ -196,7 +174,7 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
     ] {
         output::line(&format!("{:18}{value}", format!("{name}:")))?;
     }
-    warn(&response.warnings);
+    show_warnings(&response.warnings);
     if response.created {
         output::notice(
             "Created the repository. Keep its password outside the cluster: nothing can be restored without it.",
@@ -225,7 +203,7 @@ async fn services_with_data(client: &Client, stack: &str) -> anyhow::Result<Vec<
         if options.included().next().is_some() {
             names.push(service.spec.name.clone());
         } else {
-            warn(options.left_out().as_slice());
+            show_warnings(options.left_out().as_slice());
         }
     }
     ensure!(
@@ -259,7 +237,7 @@ async fn cancel(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
             service,
             ..Default::default()
         };
-        match client.api().call(rpc::CANCEL_BACKUP, &message).await {
+        match client.call(rpc::CANCEL_BACKUP, &message).await {
             Err(error) if error.code == Code::FailedPrecondition => continue,
             response => response?,
         };
@@ -279,10 +257,7 @@ async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
         cancel: args.cancel,
         ..Default::default()
     };
-    let mut check = client
-        .api()
-        .call(rpc::START_REPOSITORY_CHECK, &message)
-        .await?;
+    let mut check = client.call(rpc::START_REPOSITORY_CHECK, &message).await?;
     if args.cancel {
         output::line("Cancelled the check.")?;
         return Ok(ExitCode::SUCCESS);
@@ -294,12 +269,8 @@ async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
         tokio::time::sleep(POLL_INTERVAL).await;
         let message = wire::GetRepositoryCheckRequest {
             with_progress: progress.is_due(),
-            ..Default::default()
         };
-        check = client
-            .api()
-            .call(rpc::GET_REPOSITORY_CHECK, &message)
-            .await?;
+        check = client.call(rpc::GET_REPOSITORY_CHECK, &message).await?;
     }
 
     ensure!(!check.cancelled, "the check was cancelled");
@@ -328,14 +299,14 @@ async fn back_up(client: &Client, args: NowArgs) -> anyhow::Result<ExitCode> {
             service,
             ..Default::default()
         };
-        started.push(client.api().call(rpc::START_BACKUP, &message).await);
+        started.push(client.call(rpc::START_BACKUP, &message).await);
     }
 
     let mut code = ExitCode::SUCCESS;
     for response in started {
         let ended = async {
             let response = response?;
-            warn(&response.warnings);
+            show_warnings(&response.warnings);
             await_run(client, &response.service, response.run).await
         };
         if let Err(error) = ended.await {
@@ -357,7 +328,7 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
     };
     let result = loop {
         message.with_progress = progress.is_due();
-        let result = client.api().call(rpc::GET_BACKUP_RUN, &message).await?;
+        let result = client.call(rpc::GET_BACKUP_RUN, &message).await?;
         if result.ended {
             break result;
         }
@@ -365,7 +336,7 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
         tokio::time::sleep(POLL_INTERVAL).await;
     };
 
-    warn(&result.warnings);
+    show_warnings(&result.warnings);
     for saved in &result.saved {
         let (id, size, added) = (
             short(&saved.id),
@@ -390,10 +361,9 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
 async fn list(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     let message = wire::ListBackupsRequest {
         service: args.service.unwrap_or_default(),
-        ..Default::default()
     };
-    let listed = client.api().call(rpc::LIST_BACKUPS, &message).await?;
-    warn(&listed.warnings);
+    let listed = client.call(rpc::LIST_BACKUPS, &message).await?;
+    show_warnings(&listed.warnings);
     for id in &listed.unreadable {
         output::notice(&format!(
             "Warning: snapshot {} cannot be read; see: skep backup check",
@@ -435,10 +405,9 @@ async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let message = wire::RemoveBackupsRequest {
         ids: args.ids,
         force: args.force,
-        ..Default::default()
     };
     for attempt in 1.. {
-        match client.api().call(rpc::REMOVE_BACKUPS, &message).await {
+        match client.call(rpc::REMOVE_BACKUPS, &message).await {
             Ok(_) => break,
             Err(error) if attempt < LOCK_ATTEMPTS && error.code == Code::Aborted => {
                 tokio::time::sleep(LOCK_PAUSE).await

@@ -2,22 +2,17 @@
 
 pub(crate) mod ssh;
 
-use std::ops::{Deref, DerefMut};
+use std::ops::Deref;
 use std::process::ExitCode;
 use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use futures_util::{Stream, StreamExt};
-use skep_client::Code;
-use skep_deploy::client::{Client as ApiClient, Connection};
-pub use skep_deploy::client::{
-    RpcError, is_not_found, is_unreachable, require_cluster_feature, require_feature,
-};
+use skep_client::transport::Channels;
+use skep_client::{Client as ApiClient, Code, RpcError};
 use skep_deploy::rollout::RolloutResult;
-use skep_proto::channel::NoManager;
-use skep_proto::wire::Warnings;
+use skep_proto::channel::{ConnectError, NoManager};
 
-pub use crate::compat::in_commands_client::*;
 use crate::endpoint::ssh::Ssh;
 use crate::endpoint::{Target, TargetOptions, access};
 use crate::output::hangup::stdout_closed;
@@ -33,8 +28,8 @@ pub(crate) enum Scope {
 
 /// The API client for the target that the flags and the environment select.
 #[derive(Clone)]
-pub struct Client {
-    connection: Connection,
+pub(crate) struct Client {
+    api: ApiClient,
     ssh: Option<Ssh>,
     /// It reaches another manager than the host of its context.
     is_substitute: bool,
@@ -49,7 +44,7 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the context or address is invalid or unreachable.
-    pub async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
+    pub(crate) async fn connect(options: &TargetOptions) -> anyhow::Result<Self> {
         Self::connect_for(Scope::Cluster, options).await
     }
 
@@ -58,9 +53,9 @@ impl Client {
         if let Some(destination) = options.ssh()? {
             return Box::pin(ssh::connect(options, destination, scope)).await;
         }
-        let connection = match options.reach()? {
+        let api = match options.reach()? {
             Target::Socket(path) => {
-                let client = Connection::local(&path).await.map_err(access::with_advice);
+                let client = ApiClient::local(&path).await.map_err(access::with_advice);
                 match (&options.token, &options.host) {
                     (Some(_), None) => client.context(
                         "SKEP_TOKEN is set, but no SKEP_HOST gives the cluster's address",
@@ -68,10 +63,12 @@ impl Client {
                     _ => client?,
                 }
             }
-            Target::Outside(managers, token) => Connection::remote(managers, token).await?,
+            Target::Outside(managers, token) => {
+                ApiClient::new(Channels::remote(managers, token).await?)
+            }
         };
         Ok(Self {
-            connection,
+            api,
             ssh: None,
             cluster: Arc::default(),
             is_substitute: false,
@@ -85,7 +82,7 @@ impl Client {
         let admit = ssh::same_cluster(ssh.clone(), Arc::clone(&cluster));
         let channel = Box::pin(ssh.channel(relay, admit)).await?;
         Ok(Self {
-            connection: Connection::to_daemon(channel),
+            api: ApiClient::new(Channels::to_daemon(channel)),
             ssh: Some(ssh.clone()),
             cluster,
             is_substitute: false,
@@ -110,28 +107,33 @@ impl Client {
             drop(ssh::adopt_cluster(self, context).await);
         }
     }
-
-    pub(crate) fn connection(&self) -> &Connection {
-        &self.connection
-    }
 }
 
 impl Deref for Client {
     type Target = ApiClient;
 
     fn deref(&self) -> &ApiClient {
-        &self.connection.client
+        &self.api
     }
 }
 
-impl DerefMut for Client {
-    fn deref_mut(&mut self) -> &mut ApiClient {
-        &mut self.connection.client
-    }
+/// Returns whether `error` means that no server is reachable, as opposed to an invalid request.
+pub(crate) fn is_unreachable(error: &anyhow::Error) -> bool {
+    let mut causes = error.chain();
+    causes.any(|cause| match cause.downcast_ref::<NoManager>() {
+        Some(nobody) => !nobody.all_foreign(),
+        None => cause.is::<ConnectError>(),
+    })
+}
+
+/// Returns whether a manager responded with `NotFound`.
+pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
+    let refusal = error.downcast_ref::<RpcError>();
+    refusal.is_some_and(|refusal| refusal.code == Code::NotFound)
 }
 
 /// Returns the exit code for a failed command: 15 if the token is rejected, 16 if no manager responds.
-pub fn code_of(error: &anyhow::Error) -> ExitCode {
+pub(crate) fn code_of(error: &anyhow::Error) -> ExitCode {
     for cause in error.chain() {
         if let Some(end) = cause.downcast_ref::<RolloutResult>() {
             return ExitCode::from(end.code());
@@ -160,10 +162,9 @@ pub(crate) async fn next_response<T>(
     }
 }
 
-/// Prints the warnings of a response, and returns it.
-pub(crate) fn show_warnings<T: Warnings>(mut message: T) -> T {
-    for warning in message.warnings_mut() {
+/// Prints the warnings of a response.
+pub(crate) fn show_warnings(warnings: &[String]) {
+    for warning in warnings {
         crate::output::notice(&format!("Warning: {warning}"));
     }
-    message
 }

@@ -157,7 +157,7 @@ async fn list(options: &TargetOptions, names: Names) -> anyhow::Result<BTreeSet<
                 without_templates: true,
                 ..Default::default()
             };
-            let entries = client.api().once().list_services(request).await?.services;
+            let entries = client.once().list_services(request).await?.services;
             let specs = entries.into_iter().filter_map(|entry| entry.service?.spec);
             let found = specs.filter_map(|mut spec| match names {
                 Names::Stacks => spec.labels.remove(STACK_LABEL),
@@ -176,10 +176,10 @@ async fn list(options: &TargetOptions, names: Names) -> anyhow::Result<BTreeSet<
 /// A worker knows only its own volumes, and a remote manager only those of services.
 async fn volumes(client: &Client) -> BTreeSet<String> {
     let mut names = BTreeSet::new();
-    if let Ok(own) = client.api().query(rpc::LIST_VOLUMES).await {
+    if let Ok(own) = client.query(rpc::LIST_VOLUMES).await {
         names.extend(own.volumes.into_iter().map(|volume| volume.name));
     }
-    if let Ok(all) = client.api().once().query(rpc::LIST_COPIES).await {
+    if let Ok(all) = client.once().query(rpc::LIST_COPIES).await {
         names.extend(all.copies.into_iter().map(|copy| copy.name));
     }
     names

@@ -1,6 +1,6 @@
 //! `skep container`: the containers of this node.
 
-pub mod args;
+pub(crate) mod args;
 mod stats;
 
 use std::collections::BTreeMap;
@@ -18,33 +18,29 @@ use super::client::Client;
 use super::rows::{self, ago, stamp};
 use super::{docker, exec, logs, standalone};
 use crate::args::objects::InspectArgs;
-pub use crate::compat::commands::run_container as run;
 use crate::output::aligned::aligned;
 use crate::output::size::decimal;
 use crate::output::{self, Column, ListLayout, Width, filter};
-use args::{ContainerLsArgs, ContainerSubcommand};
+use args::{ContainerCommand, ContainerLsArgs};
 
 /// Runs a `skep container` command.
-pub(crate) async fn execute(
-    client: &Client,
-    command: ContainerSubcommand,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: ContainerCommand) -> anyhow::Result<ExitCode> {
     match command {
-        ContainerSubcommand::Standalone(command) => standalone::execute(client, command).await,
-        ContainerSubcommand::Prune(args) => standalone::prune(client, args).await,
-        ContainerSubcommand::Ls(options) => ls(client, options.args, options.size).await,
-        ContainerSubcommand::Inspect(args) => inspect(client, args).await,
-        ContainerSubcommand::Logs(args) => logs::of_containers(client, args).await,
-        ContainerSubcommand::Exec(args) => exec::run(client, args, exec::ExecScope::Node).await,
-        ContainerSubcommand::Stats(options) => stats::run(client, options.args, options.all).await,
-        ContainerSubcommand::Top(args) => top(client, args.container).await,
-        ContainerSubcommand::Kill(args) => {
+        ContainerCommand::Standalone(command) => standalone::run(client, command).await,
+        ContainerCommand::Prune(args) => standalone::prune(client, args).await,
+        ContainerCommand::Ls(args) => ls(client, args).await,
+        ContainerCommand::Inspect(args) => inspect(client, args).await,
+        ContainerCommand::Logs(args) => logs::of_containers(client, args).await,
+        ContainerCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Node).await,
+        ContainerCommand::Stats(args) => stats::run(client, args).await,
+        ContainerCommand::Top(args) => top(client, args.container).await,
+        ContainerCommand::Kill(args) => {
             act(client, args.containers, What::Signal(args.signal)).await
         }
-        ContainerSubcommand::Pause(args) => {
+        ContainerCommand::Pause(args) => {
             act(client, args.containers, What::Pause(wire::ExecNothing {})).await
         }
-        ContainerSubcommand::Unpause(args) => {
+        ContainerCommand::Unpause(args) => {
             act(client, args.containers, What::Unpause(wire::ExecNothing {})).await
         }
     }
@@ -180,9 +176,9 @@ const FIELDS: &[Column<Row>] = &[
 
 const SIZE: Column<Row> = ("SIZE", |row, _| row.size.map(decimal).unwrap_or_default());
 
-async fn ls(client: &Client, args: ContainerLsArgs, sizes: bool) -> anyhow::Result<ExitCode> {
+async fn ls(client: &Client, args: ContainerLsArgs) -> anyhow::Result<ExitCode> {
     let request = wire::ListContainersRequest {};
-    let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
+    let entries = client.call(rpc::LIST_CONTAINERS, &request).await?;
     let rows = entries.containers.into_iter().map(Row::read);
     let mut rows = rows.collect::<anyhow::Result<Vec<_>>>()?;
     let limit = args.last.or(args.latest.then_some(1));
@@ -196,15 +192,15 @@ async fn ls(client: &Client, args: ContainerLsArgs, sizes: bool) -> anyhow::Resu
         let ids: Vec<String> = newest.map(|row| row.id.clone()).collect();
         rows.retain(|row| ids.contains(&row.id));
     }
-    if sizes || args.list.format.asks_for(".Size") {
+    if args.size || args.list.format.asks_for(".Size") {
         // This walks all files of all containers.
-        let bytes = client.api().query(rpc::STORED).await?;
+        let bytes = client.query(rpc::STORED).await?;
         for row in &mut rows {
             row.size = bytes.container_bytes.get(&row.id).copied();
         }
     }
     let layout = ListLayout {
-        columns: &COLUMNS[..COLUMNS.len() - usize::from(!sizes)],
+        columns: &COLUMNS[..COLUMNS.len() - usize::from(!args.size)],
         fields: FIELDS,
     };
     output::list(&rows, layout, |row| &row.id, &args.list)?;
@@ -250,7 +246,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     let (form, mut found, mut details) = (args.form(), Vec::new(), Vec::new());
     for reference in args.objects {
         let request = wire::InspectContainerRequest { reference };
-        let response = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
+        let response = client.call(rpc::INSPECT_CONTAINER, &request).await?;
         details.push(docker::running(&response)?);
         found.push(ContainerDetails::read(response)?);
     }
@@ -263,7 +259,7 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
         references,
         what: Some(what),
     };
-    let response = client.api().call(rpc::ACT, &request).await?;
+    let response = client.call(rpc::ACT, &request).await?;
     for done in &response.done {
         output::line(done)?;
     }
@@ -279,7 +275,6 @@ async fn act(client: &Client, references: Vec<String>, what: What) -> anyhow::Re
 
 async fn top(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     let response = client
-        .api()
         .call(rpc::TOP, &wire::ContainerTopRequest { reference })
         .await?;
     let mut lines = vec!["UID\tPID\tPPID\tC\tSTIME\tTTY\tTIME\tCMD".to_owned()];

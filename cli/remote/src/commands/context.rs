@@ -1,6 +1,6 @@
 //! `skep context`. Works on the user's files and needs no cluster.
 
-pub mod args;
+pub(crate) mod args;
 
 use std::io;
 use std::path::Path;
@@ -16,33 +16,29 @@ use skep_proto::limits::INPUT_LINE;
 use crate::args::DEFAULT_HOST;
 use crate::args::objects::ListArgs;
 use crate::commands::models::{self, to_json};
-pub use crate::compat::commands::run_context as run;
 use crate::endpoint::ssh::Destination;
 use crate::endpoint::{DEFAULT, Store, StoredContext, TargetOptions, addresses};
 use crate::output::{self, Column, ListLayout};
-use args::{ContextSubcommand, CreateOptions, InspectArgs, RemoveArgs, UpdateOptions};
+use args::{ContextCommand, CreateArgs, InspectArgs, RemoveArgs, UpdateArgs};
 use skep_fs::input;
 
 /// Runs a `skep context` command.
-pub(crate) fn execute(
-    command: ContextSubcommand,
-    options: &TargetOptions,
-) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(command: ContextCommand, options: &TargetOptions) -> anyhow::Result<ExitCode> {
     match command {
-        ContextSubcommand::Create(args) => create(args)?,
-        ContextSubcommand::Update(args) => update(args)?,
-        ContextSubcommand::Ls(args) => ls(&args, options)?,
-        ContextSubcommand::Use(args) => {
+        ContextCommand::Create(args) => create(args)?,
+        ContextCommand::Update(args) => update(args)?,
+        ContextCommand::Ls(args) => ls(&args, options)?,
+        ContextCommand::Use(args) => {
             Store::open()?.turn_to(&args.name)?;
             output::line(&args.name)?;
             overridden(options);
         }
-        ContextSubcommand::Show => {
+        ContextCommand::Show => {
             let name = options.context()?;
             output::line(&name.unwrap_or_else(|| DEFAULT.to_owned()))?;
         }
-        ContextSubcommand::Inspect(args) => inspect(&args, options)?,
-        ContextSubcommand::Rm(args) => return rm(&args),
+        ContextCommand::Inspect(args) => inspect(&args, options)?,
+        ContextCommand::Rm(args) => return rm(&args),
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -59,7 +55,7 @@ pub(super) fn overridden(options: &TargetOptions) {
     ));
 }
 
-fn create(args: CreateOptions) -> anyhow::Result<()> {
+fn create(args: CreateArgs) -> anyhow::Result<()> {
     // The grammar allows only an SSH host to have no token.
     let Some(token_file) = &args.token else {
         args.address.parse::<Destination>().context("--host")?;
@@ -78,7 +74,7 @@ fn create(args: CreateOptions) -> anyhow::Result<()> {
     report_created(&kept.name)
 }
 
-fn update(args: UpdateOptions) -> anyhow::Result<()> {
+fn update(args: UpdateArgs) -> anyhow::Result<()> {
     let store = Store::open()?;
     let mut file = store.describe(&args.name)?;
     let had_token = !file.is_ssh();

@@ -12,7 +12,7 @@ use crate::output;
 
 /// Arguments of `skep dashboard`.
 #[derive(Args, Debug)]
-pub struct DashboardArgs {
+pub(crate) struct DashboardArgs {
     /// Port to listen on at 127.0.0.1; 0 picks a free one.
     #[arg(long, short, value_name = "PORT", default_value = "8377")]
     pub port: u16,
@@ -22,9 +22,9 @@ pub struct DashboardArgs {
 ///
 /// # Errors
 /// Fails if the cluster cannot be read or the port is taken.
-pub async fn run(client: &Client, args: DashboardArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: DashboardArgs) -> anyhow::Result<ExitCode> {
     query::nodes(client).await?;
-    let dashboard = Dashboard::bind_with(client.connection().clone(), args.port).await;
+    let dashboard = Dashboard::bind(skep_client::Client::clone(client), args.port).await;
     let dashboard = dashboard.with_context(|| {
         format!(
             "cannot listen on 127.0.0.1:{}; choose another --port",

@@ -5,11 +5,6 @@ use std::time::{Duration, Instant};
 
 use skep_proto::channel::retrying_until;
 
-use super::file::args::FileSubcommand;
-use super::grammar::RootCommand;
-use super::service::args::{RolloutCommand, ServiceSubcommand};
-use super::watch::args::WaitArgs;
-
 /// A phase that watches the deadline itself gets this long to say what it was waiting for.
 const GRACE: Duration = Duration::from_secs(4);
 /// The wait for a leader ends earlier, so that a cluster without a quorum is reported as such and not as a timeout.
@@ -41,29 +36,9 @@ pub(super) async fn limit<T>(
     }
 }
 
-/// Returns the flags of a command that waits for the rollout of services.
-pub(super) fn wait_args(command: &RootCommand) -> Option<WaitArgs> {
-    use RolloutCommand::{Abort, Promote, Resume, Status, Undo};
-    Some(match command {
-        RootCommand::Service(ServiceSubcommand::Create(options)) => options.base.args.wait,
-        RootCommand::Service(ServiceSubcommand::Update(options)) => options.base.args.wait,
-        RootCommand::Service(ServiceSubcommand::Scale(args)) => args.wait,
-        RootCommand::Service(ServiceSubcommand::Rollback(args))
-        | RootCommand::Rollout(Undo(args)) => args.wait,
-        RootCommand::Rollout(Status(args)) => args.wait,
-        RootCommand::Rollout(Resume(args) | Promote(args) | Abort(args)) => args.wait,
-        RootCommand::Secret(FileSubcommand::Rotate { wait, .. })
-        | RootCommand::Config(FileSubcommand::Rotate { wait, .. }) => *wait,
-        _ => return None,
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use clap::Parser;
-
     use super::*;
-    use crate::commands::grammar::CommandLine;
 
     #[tokio::test]
     async fn a_phase_that_hangs_is_ended() {
@@ -71,31 +46,5 @@ mod tests {
         assert_eq!(limit(past, std::future::pending::<()>()).await, None);
         let slow = tokio::time::sleep(Duration::from_millis(10));
         assert_eq!(limit(Some(Instant::now()), slow).await, Some(()));
-    }
-
-    #[test]
-    fn every_rollout_command_has_its_timeout_limited() {
-        for line in [
-            "service create app",
-            "service update web",
-            "service scale web=2",
-            "service rollback web",
-            "rollout status web",
-            "rollout resume web",
-            "rollout promote web",
-            "rollout abort web",
-            "rollout undo web",
-            "secret rotate key -",
-            "config rotate site -",
-        ] {
-            let mut words: Vec<&str> = ["skep"].into_iter().chain(line.split(' ')).collect();
-            words.insert(3, "--timeout=7s");
-            let wait = wait_args(&CommandLine::try_parse_from(words).unwrap().command);
-            assert_eq!(
-                wait.unwrap().timeout,
-                Some(Duration::from_secs(7)),
-                "{line}"
-            );
-        }
     }
 }

@@ -12,16 +12,17 @@ use skep_deploy::rollout::{RolloutResult, result_of_error};
 use skep_proto::file::FileKind;
 
 use super::backup::args::BackupCommand;
-use super::build::args::BuilderSubcommand;
+use super::build::args::BuilderCommand;
 use super::client::{Client, Scope, is_not_found, is_unreachable};
-use super::container::args::ContainerSubcommand;
-use super::grammar::{CommandLine, NodeSubcommand, RootCommand, SwarmSubcommand};
+use super::container::args::ContainerCommand;
+use super::file::args::FileCommand;
+use super::grammar::{CommandLine, NodeCommand, RootCommand, SwarmCommand};
 use super::servers::args::ServersCommand;
-use super::service::args::ServiceSubcommand;
-use super::standalone::args::StandaloneSubcommand;
+use super::service::args::{RolloutCommand, ServiceCommand};
+use super::standalone::args::StandaloneCommand;
 use super::swarm::args::SwarmRequest;
-use super::task::args::TaskSubcommand;
-use super::volume::args::VolumeSubcommand;
+use super::task::args::TaskCommand;
+use super::volume::args::VolumeCommand;
 use super::watch::args::WaitArgs;
 use super::{
     backup, build, container, context, dashboard, deadline, drill, events, file, image, import,
@@ -59,7 +60,7 @@ fn acts_on_this_machine(command: &RootCommand) -> bool {
     use RootCommand::{Check, Demo, Import, Lab, Machine};
     matches!(
         command,
-        Check { .. }
+        Check(_)
             | Demo(_)
             | Import(_)
             | Lab(_)
@@ -73,9 +74,9 @@ fn scope(command: &RootCommand) -> Scope {
     use SwarmRequest::{Init, Join, Leave, Restore, Unlock};
     match command {
         // Not those that change a named node: on another manager, `self` would be another node.
-        Volume(VolumeSubcommand::Ls { cluster: true, .. }) => Scope::Cluster,
+        Volume(VolumeCommand::Ls { cluster: true, .. }) => Scope::Cluster,
         Build(_) | Builder(_) | Container(_) | Image(_) | System(_) | Volume(_) => Scope::Node,
-        Swarm(SwarmSubcommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
+        Swarm(SwarmCommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
             Scope::Node
         }
         RootCommand::Backup(BackupCommand::RestoreCluster(_)) => Scope::Node,
@@ -86,15 +87,33 @@ fn scope(command: &RootCommand) -> Scope {
 /// Returns what does the work of a node's command for a task on any node.
 fn cluster_command(command: &RootCommand) -> Option<&'static str> {
     match command {
-        RootCommand::Container(ContainerSubcommand::Exec(_)) => Some("task exec"),
-        RootCommand::Container(ContainerSubcommand::Logs(_)) => Some("service logs"),
-        RootCommand::Container(ContainerSubcommand::Stats(_)) => Some("service stats"),
-        RootCommand::Container(ContainerSubcommand::Top(_)) => Some("task debug"),
-        RootCommand::Container(ContainerSubcommand::Standalone(StandaloneSubcommand::Cp(_))) => {
+        RootCommand::Container(ContainerCommand::Exec(_)) => Some("task exec"),
+        RootCommand::Container(ContainerCommand::Logs(_)) => Some("service logs"),
+        RootCommand::Container(ContainerCommand::Stats(_)) => Some("service stats"),
+        RootCommand::Container(ContainerCommand::Top(_)) => Some("task debug"),
+        RootCommand::Container(ContainerCommand::Standalone(StandaloneCommand::Cp(_))) => {
             Some("task cp")
         }
         _ => None,
     }
+}
+
+/// Returns the flags of a command that waits for the rollout of services.
+fn wait_args(command: &RootCommand) -> Option<WaitArgs> {
+    use RolloutCommand::{Abort, Promote, Resume, Status, Undo};
+    Some(match command {
+        RootCommand::Service(ServiceCommand::Create(args)) => args.wait,
+        RootCommand::Service(ServiceCommand::Update(args)) => args.wait,
+        RootCommand::Service(ServiceCommand::Scale(args)) => args.wait,
+        RootCommand::Service(ServiceCommand::Rollback(args)) | RootCommand::Rollout(Undo(args)) => {
+            args.wait
+        }
+        RootCommand::Rollout(Status(args)) => args.wait,
+        RootCommand::Rollout(Resume(args) | Promote(args) | Abort(args)) => args.wait,
+        RootCommand::Secret(FileCommand::Rotate(args))
+        | RootCommand::Config(FileCommand::Rotate(args)) => args.wait,
+        _ => return None,
+    })
 }
 
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
@@ -105,7 +124,7 @@ fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
 }
 
 /// The code of a command, which has not started yet.
-pub(crate) enum Handler<'a> {
+enum Handler<'a> {
     /// Runs outside an async runtime, and may start its own.
     Blocking(Box<dyn FnOnce() -> Outcome + 'a>),
     /// Needs no daemon, or decides itself when to connect.
@@ -115,7 +134,7 @@ pub(crate) enum Handler<'a> {
 }
 
 /// Returns the code of `command`.
-pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<'_> {
+fn handler(command: RootCommand, options: &TargetOptions) -> Handler<'_> {
     use RootCommand as Root;
 
     let policy = Policy::of(&command);
@@ -123,55 +142,53 @@ pub(crate) fn handler(command: RootCommand, options: &TargetOptions) -> Handler<
     match command {
         Root::Shortcut(shortcut) => handler(shortcut.expand(), options),
 
-        Root::Daemon { args, engine_api } => local(LocalCommand::Daemon {
-            args: Box::new(args),
-            engine_api,
+        Root::Daemon(args) => local(LocalCommand::Daemon {
+            args,
             host: options.host.clone(),
         }),
         Root::Lab(args) => local(LocalCommand::Lab(args)),
         Root::Demo(args) => local(LocalCommand::Demo(args)),
-        Root::Check { fix: true, .. } => local(LocalCommand::FixFirewall),
-        Root::Check { args, fix: false } => local(LocalCommand::Check(args)),
+        Root::Check(args) => local(LocalCommand::Check(args)),
         Root::Machine(command) => local(LocalCommand::Machine(command)),
         Root::Completion(args) => blocking(move || shell::complete(args)),
         Root::Man(args) => blocking(move || shell::manual(&args)),
-        Root::Context(command) => blocking(move || context::execute(command, options)),
+        Root::Context(command) => blocking(move || context::run(command, options)),
 
-        Root::Stack(command) => Handler::Async(stack::execute(options, *command).boxed_local()),
+        Root::Stack(command) => Handler::Async(stack::run(options, *command).boxed_local()),
         Root::Import(command) => Handler::Async(import::run(command).boxed_local()),
-        Root::Swarm(SwarmSubcommand::Bootstrap(args)) => over_ssh(ServersCommand::Bootstrap(args)),
-        Root::Swarm(SwarmSubcommand::Upgrade(args)) => over_ssh(ServersCommand::Upgrade(args)),
-        Root::Node(NodeSubcommand::Add(args)) => over_ssh(ServersCommand::Add(args)),
-        Root::Node(NodeSubcommand::Reboot(args)) => over_ssh(ServersCommand::Reboot(args)),
-        Root::Node(NodeSubcommand::Uninstall(args)) => over_ssh(ServersCommand::Uninstall(args)),
+        Root::Swarm(SwarmCommand::Bootstrap(args)) => over_ssh(ServersCommand::Bootstrap(args)),
+        Root::Swarm(SwarmCommand::Upgrade(args)) => over_ssh(ServersCommand::Upgrade(args)),
+        Root::Node(NodeCommand::Add(args)) => over_ssh(ServersCommand::Add(args)),
+        Root::Node(NodeCommand::Reboot(args)) => over_ssh(ServersCommand::Reboot(args)),
+        Root::Node(NodeCommand::Uninstall(args)) => over_ssh(ServersCommand::Uninstall(args)),
 
-        Root::Swarm(SwarmSubcommand::Request(command)) => policy.call(swarm::execute, command),
-        Root::Node(NodeSubcommand::Request(command)) => policy.call(node::execute, command),
-        Root::Service(command) => policy.call(service::execute, command),
+        Root::Swarm(SwarmCommand::Request(command)) => policy.call(swarm::run, command),
+        Root::Node(NodeCommand::Request(command)) => policy.call(node::run, command),
+        Root::Service(command) => policy.call(service::run, command),
         Root::Rollout(command) => policy.call(rollout::run, command),
-        Root::Task(command) => policy.call(task::execute, command),
+        Root::Task(command) => policy.call(task::run, command),
         Root::Audit(args) => policy.call(super::audit::run, args),
-        Root::Container(command) => policy.call(container::execute, command),
-        Root::Token(command) => policy.call(token::execute, command),
+        Root::Container(command) => policy.call(container::run, command),
+        Root::Token(command) => policy.call(token::run, command),
         Root::Network(command) => policy.call(network::run, command),
         Root::Secret(command) => policy.call(
-            async |client, command| file::execute(client, FileKind::Secret, command).await,
+            async |client, command| file::run(client, FileKind::Secret, command).await,
             command,
         ),
         Root::Config(command) => policy.call(
-            async |client, command| file::execute(client, FileKind::Config, command).await,
+            async |client, command| file::run(client, FileKind::Config, command).await,
             command,
         ),
-        Root::Volume(command) => policy.call(volume::execute, command),
+        Root::Volume(command) => policy.call(volume::run, command),
         Root::Image(command) => policy.call(image::run, command),
-        Root::Build(args) => policy.call(build::execute, BuilderSubcommand::Build(args)),
-        Root::Builder(command) => policy.call(build::execute, command),
+        Root::Build(args) => policy.call(build::run, BuilderCommand::Build(args)),
+        Root::Builder(command) => policy.call(build::run, command),
         Root::Login(args) => policy.call(login::log_in, args),
         Root::Logout(args) => policy.call(async |_, args| login::log_out(&args), args),
         Root::Events(args) => policy.call(events::run, args),
         Root::Dashboard(args) => policy.call(dashboard::run, args),
         Root::System(command) => policy.call(system::run, command),
-        Root::Drill(command) => policy.call(drill::execute, command),
+        Root::Drill(command) => policy.call(drill::run, command),
         Root::Job(command) => policy.call(job::run, command),
         Root::Route(command) => policy.call(route::run, command),
         Root::Status(args) => policy.call(status::run, args),
@@ -201,7 +218,7 @@ impl Policy {
     fn of(command: &RootCommand) -> Self {
         Self {
             codes: ExitCodes::of(command),
-            wait: deadline::wait_args(command).unwrap_or_default(),
+            wait: wait_args(command).unwrap_or_default(),
             scope: scope(command),
             cluster_command: cluster_command(command),
         }
@@ -222,14 +239,14 @@ impl Policy {
 }
 
 /// A command that needs a connection to the daemon.
-pub(crate) struct Call {
+struct Call {
     policy: Policy,
     work: Box<dyn FnOnce(Client) -> LocalBoxFuture<'static, Outcome>>,
 }
 
 impl Call {
     /// Connects and runs the command, both within its `--timeout`.
-    pub(crate) async fn run(self, options: &TargetOptions) -> Outcome {
+    async fn run(self, options: &TargetOptions) -> Outcome {
         let Policy {
             codes,
             wait,
@@ -272,16 +289,14 @@ enum ExitCodes {
 
 impl ExitCodes {
     fn of(command: &RootCommand) -> Self {
-        use ServiceSubcommand::{Create, Rollback, Scale, Update};
+        use ServiceCommand::{Create, Rollback, Scale, Update};
         match command {
             RootCommand::Rollout(_)
             | RootCommand::Drill(_)
             | RootCommand::Service(Create(_) | Scale(_) | Update(_) | Rollback(_)) => Self::Rollout,
-            RootCommand::Container(ContainerSubcommand::Standalone(StandaloneSubcommand::Run(
-                _,
-            )))
-            | RootCommand::Service(ServiceSubcommand::Run(_))
-            | RootCommand::Task(TaskSubcommand::Debug(_)) => Self::Container,
+            RootCommand::Container(ContainerCommand::Standalone(StandaloneCommand::Run(_)))
+            | RootCommand::Service(ServiceCommand::Run(_))
+            | RootCommand::Task(TaskCommand::Debug(_)) => Self::Container,
             _ => Self::General,
         }
     }

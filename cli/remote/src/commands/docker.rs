@@ -2,10 +2,7 @@
 //! next to these.
 
 pub(super) use skep_docker::time;
-pub use skep_docker::{
-    condition, host_endpoint, image, is_prunable, network, node, propagation, published_ports,
-    running, service, signal, state_name, task,
+pub(crate) use skep_docker::{
+    condition, host_endpoint, image, network, node, propagation, published_ports, running, service,
+    signal, state_name, task,
 };
-
-#[doc(hidden)]
-pub use crate::compat::in_commands_docker::*;

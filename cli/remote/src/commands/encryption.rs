@@ -4,8 +4,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use skep_client::rpc;
-use skep_deploy::client::feature_level;
-use skep_proto::level::ClusterFeature;
 use skep_proto::wire;
 
 use super::client::Client;
@@ -17,28 +15,19 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const NOTICE_AFTER: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Returns the setting. It is off in a cluster whose managers do not have it.
+/// Returns the setting.
 pub(super) async fn get(client: &Client) -> anyhow::Result<wire::GetEncryptionResponse> {
-    if feature_level(client).await? < ClusterFeature::Encryption.level() {
-        return Ok(wire::GetEncryptionResponse {
-            complete: true,
-            ..Default::default()
-        });
-    }
-    Ok(client.api().query(rpc::GET_ENCRYPTION).await?)
+    Ok(client.query(rpc::GET_ENCRYPTION).await?)
 }
 
 /// Changes the setting, and waits until all nodes that are up follow it.
 pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
     if get(client).await?.enabled != enabled {
-        ClusterFeature::Encryption
-            .require(feature_level(client).await?)
-            .map_err(anyhow::Error::msg)?;
         let message = wire::SetEncryptionRequest {
             enabled,
             ..Default::default()
         };
-        client.api().call(rpc::SET_ENCRYPTION, &message).await?;
+        client.call(rpc::SET_ENCRYPTION, &message).await?;
     }
     wait(client, enabled).await
 }

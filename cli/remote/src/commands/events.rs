@@ -1,6 +1,6 @@
 //! `skep events`: streams events, and resumes at the same position if a manager fails.
 
-pub mod args;
+pub(crate) mod args;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -26,14 +26,14 @@ const JSON_TEMPLATE: &str = "{{json .}}";
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<ExitCode> {
     let mut request = wire::EventsRequest {
         since: args.since.map(moment),
         until: args.until.map(moment),
         filters: filters(&args.filter)?,
     };
     loop {
-        let mut stream = client.api().stream(rpc::EVENTS, &request).await?;
+        let mut stream = client.stream(rpc::EVENTS, &request).await?;
         loop {
             match next_response(&mut stream).await {
                 Ok(Some(response)) => {

@@ -1,6 +1,6 @@
 //! `skep task exec` and `skep container exec`: runs a command in a container, attached to this terminal.
 
-pub mod args;
+pub(crate) mod args;
 pub(crate) mod owned;
 mod printer;
 mod signals;
@@ -21,8 +21,6 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::client::Client;
 use super::service::container::{read_entries, with_value};
-#[doc(hidden)]
-pub use crate::compat::in_commands_exec::*;
 use crate::output;
 use crate::terminal::{self, RawMode};
 use args::ExecArgs;
@@ -35,7 +33,7 @@ const SEND_QUEUE: usize = 4;
 
 /// Where the container is looked up.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ExecScope {
+pub(crate) enum ExecScope {
     /// In the whole cluster.
     Cluster,
     /// On this node.
@@ -46,7 +44,11 @@ pub enum ExecScope {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(
+    client: &Client,
+    args: ExecArgs,
+    place: ExecScope,
+) -> anyhow::Result<ExitCode> {
     let (detach_keys, interactive) = (args.detach_keys.0.clone(), args.interactive);
     let (detach, tty) = (args.detach, args.tty);
     if tty && interactive && !io::stdin().is_terminal() {
@@ -54,8 +56,8 @@ pub async fn run(client: &Client, args: ExecArgs, place: ExecScope) -> anyhow::R
     }
     let (sender, input) = requests(start(args)?);
     let begun = match place {
-        ExecScope::Cluster => client.api().exchange(rpc::CLUSTER_EXEC, input).await,
-        ExecScope::Node => client.api().exchange(rpc::EXEC, input).await,
+        ExecScope::Cluster => client.exchange(rpc::CLUSTER_EXEC, input).await,
+        ExecScope::Node => client.exchange(rpc::EXEC, input).await,
     };
     let mut outputs = begun?;
     match outputs.message().await {

@@ -1,6 +1,6 @@
 //! `skep secret` and `skep config`.
 
-pub mod args;
+pub(crate) mod args;
 mod updates;
 
 use std::collections::BTreeMap;
@@ -13,44 +13,31 @@ use anyhow::Context;
 use serde::Serialize;
 use skep_client::rpc;
 use skep_proto::file::{File, FileId, FileKind, FileSpec, Rotation};
-use skep_proto::level::Feature;
 use skep_proto::wire;
 use skep_proto::{limits, validate};
 use zeroize::Zeroizing;
 
-use super::client::{Client, require_cluster_feature};
+use super::client::Client;
 use super::objects::{for_each, labels};
 use super::rows::{ago, time};
-use super::watch::args::{OutputArg, WaitArgs};
+use super::watch::args::OutputArg;
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Column, ListLayout};
-use args::{CreateArgs, FileCommand, FileSubcommand, RotateArgs};
+use args::{CreateArgs, FileCommand, RotateArgs};
 use skep_fs::input;
 
 /// Runs a `skep secret` or `skep config` command.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub async fn run(
+pub(crate) async fn run(
     client: &Client,
     kind: FileKind,
     command: FileCommand,
 ) -> anyhow::Result<ExitCode> {
-    execute(client, kind, command.into()).await
-}
-
-/// The successor of [`run`].
-pub(crate) async fn execute(
-    client: &Client,
-    kind: FileKind,
-    command: FileSubcommand,
-) -> anyhow::Result<ExitCode> {
     match command {
-        FileSubcommand::Create(args) => create(client, kind, args).await,
-        FileSubcommand::Ls(args) => ls(client, kind, args).await,
-        FileSubcommand::Inspect(args) => inspect(client, kind, args).await,
-        FileSubcommand::Rm(args) => rm(client, kind, args).await,
-        FileSubcommand::Rotate { args, wait } => rotate(client, kind, args, wait).await,
+        FileCommand::Create(args) => create(client, kind, args).await,
+        FileCommand::Ls(args) => ls(client, kind, args).await,
+        FileCommand::Inspect(args) => inspect(client, kind, args).await,
+        FileCommand::Rm(args) => rm(client, kind, args).await,
+        FileCommand::Rotate(args) => rotate(client, kind, args).await,
     }
 }
 
@@ -198,16 +185,13 @@ async fn create(client: &Client, kind: FileKind, args: CreateArgs) -> anyhow::Re
     };
     validate::file(&spec)?;
     let content = content(kind, &spec.name, &args.file)?;
-    if spec.template {
-        require_cluster_feature(client, Feature::Templates).await?;
-    }
     let message = wire::CreateFileRequest {
         kind: wire(kind),
         spec: Some((&spec).into()),
         content,
         ..Default::default()
     };
-    let response = client.api().call(rpc::CREATE_FILE, &message).await?;
+    let response = client.call(rpc::CREATE_FILE, &message).await?;
     let id = response.id.context("the response has no ID")?;
     output::line(&FileId::try_from(id)?.to_string())?;
     Ok(ExitCode::SUCCESS)
@@ -222,7 +206,7 @@ async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<S
         kind: wire(kind),
         stale: false,
     };
-    let response = client.api().call(rpc::LIST_FILES, &request).await?;
+    let response = client.call(rpc::LIST_FILES, &request).await?;
     let file = |entry: wire::FileEntry| {
         let file = File::try_from(entry.file.context("the response has no secret or config")?)?;
         anyhow::Ok((file, entry.services))
@@ -251,7 +235,7 @@ async fn ls(client: &Client, kind: FileKind, args: ListArgs) -> anyhow::Result<E
 ///
 /// # Errors
 /// Fails if there is none; the error suggests similar names.
-pub async fn find(
+pub(crate) async fn find(
     client: &Client,
     kind: FileKind,
     reference: &str,
@@ -260,7 +244,7 @@ pub async fn find(
         kind: wire(kind),
         reference: reference.to_owned(),
     };
-    Ok(client.api().call(rpc::GET_FILE, &message).await?)
+    Ok(client.call(rpc::GET_FILE, &message).await?)
 }
 
 async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::Result<ExitCode> {
@@ -286,18 +270,14 @@ async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result
             reference: reference.clone(),
             ..Default::default()
         };
-        client.api().call(rpc::REMOVE_FILE, &message).await?;
+        client.call(rpc::REMOVE_FILE, &message).await?;
         Ok(output::line(&reference)?)
     })
     .await
 }
 
-async fn rotate(
-    client: &Client,
-    kind: FileKind,
-    args: RotateArgs,
-    wait: WaitArgs,
-) -> anyhow::Result<ExitCode> {
+async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Result<ExitCode> {
+    let wait = args.wait;
     let rotation = match args.rolling {
         true => Rotation::Rolling,
         false => Rotation::InPlace {
@@ -315,7 +295,7 @@ async fn rotate(
         changing: Vec::new(),
         ..Default::default()
     };
-    let response = client.api().call(rpc::ROTATE_FILE, &message).await?;
+    let response = client.call(rpc::ROTATE_FILE, &message).await?;
     if wait.output != Some(OutputArg::Json) {
         output::line(&args.name)?;
     }

@@ -98,9 +98,8 @@ pub(super) async fn run(client: &Client, command: JobCommand) -> anyhow::Result<
 async fn list(client: &Client, job: &str) -> anyhow::Result<Vec<wire::Job>> {
     let message = wire::ListJobsRequest {
         job: job.to_owned(),
-        ..Default::default()
     };
-    Ok(client.api().call(rpc::LIST_JOBS, &message).await?.jobs)
+    Ok(client.call(rpc::LIST_JOBS, &message).await?.jobs)
 }
 
 async fn suspend(client: &Client, jobs: &[String], suspended: bool) -> anyhow::Result<ExitCode> {
@@ -110,7 +109,7 @@ async fn suspend(client: &Client, jobs: &[String], suspended: bool) -> anyhow::R
             suspended,
             ..Default::default()
         };
-        client.api().call(rpc::SUSPEND_JOB, &message).await?;
+        client.call(rpc::SUSPEND_JOB, &message).await?;
         Ok(output::line(&message.job)?)
     })
     .await

@@ -20,7 +20,7 @@ use skep_fs::input;
 ///
 /// # Errors
 /// Fails if the registry rejects them, or they cannot be stored.
-pub async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn log_in(client: &Client, args: LoginArgs) -> anyhow::Result<ExitCode> {
     let registry = registry(args.server.as_deref());
     let mut logins = Logins::open()?;
     let kept = logins.get(&registry)?;
@@ -55,7 +55,7 @@ async fn authenticate(
         registry: registry.to_owned(),
         auth: Some(wire::RegistryAuth::from(&auth)),
     };
-    let response = client.api().call(rpc::LOGIN, &message).await?;
+    let response = client.call(rpc::LOGIN, &message).await?;
     if !response.identity_token.is_empty() {
         auth.identity_token = response.identity_token;
         auth.password.clear();
@@ -71,7 +71,7 @@ fn is_at_terminal() -> bool {
 ///
 /// # Errors
 /// Fails if the credential store cannot be changed.
-pub fn log_out(args: &LogoutArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn log_out(args: &LogoutArgs) -> anyhow::Result<ExitCode> {
     let registry = registry(args.server.as_deref());
     let known = Logins::open()?.remove(&registry)?;
     output::line(&match known {

@@ -1,6 +1,6 @@
 //! `skep service logs`, `skep task logs` and `skep container logs`.
 
-pub mod args;
+pub(crate) mod args;
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -13,8 +13,6 @@ use skep_proto::wire;
 use skep_proto::wire::logs_answer::What;
 
 use super::client::{Client, next_response};
-#[doc(hidden)]
-pub use crate::compat::in_commands_logs::*;
 use crate::output;
 use args::LogsArgs;
 
@@ -23,7 +21,7 @@ const SHORT_ID: usize = 12;
 
 /// The kind of object that the references name.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum LogTarget {
+pub(crate) enum LogTarget {
     /// Services, falling back to tasks.
     Services,
     /// Tasks.
@@ -34,17 +32,17 @@ pub enum LogTarget {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(
+    client: &Client,
+    args: LogsArgs,
+    of: LogTarget,
+) -> anyhow::Result<ExitCode> {
     let request = wire::LogsRequest {
         references: args.objects.clone(),
         range: Some(range(&args)),
         tasks: of == LogTarget::Tasks,
     };
-    let mut answers = client
-        .api()
-        .once()
-        .stream(rpc::CLUSTER_LOGS, &request)
-        .await?;
+    let mut answers = client.once().stream(rpc::CLUSTER_LOGS, &request).await?;
     if args.since.is_some() {
         warn_of_gaps(client, &request).await;
     }
@@ -83,12 +81,10 @@ pub async fn run(client: &Client, args: LogsArgs, of: LogTarget) -> anyhow::Resu
 
 /// Lines that no node has any more do not change the exit code.
 async fn warn_of_gaps(client: &Client, request: &wire::LogsRequest) {
-    let warnings = match client.api().once().call(rpc::LIST_LOG_GAPS, request).await {
+    let warnings = match client.once().call(rpc::LIST_LOG_GAPS, request).await {
         Ok(gaps) => gaps.warnings,
-        // An older manager, or a deploy token, has no logs of removed tasks.
-        Err(error) if matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
-            Vec::new()
-        }
+        // A deploy token has no logs of removed tasks.
+        Err(error) if error.code == Code::PermissionDenied => Vec::new(),
         Err(error) => vec![format!("cannot tell whether any lines are gone: {error}")],
     };
     for warning in warnings {
@@ -100,13 +96,13 @@ async fn warn_of_gaps(client: &Client, request: &wire::LogsRequest) {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn of_containers(client: &Client, args: LogsArgs) -> anyhow::Result<ExitCode> {
     for reference in &args.objects {
         let request = wire::ContainerLogsRequest {
             reference: reference.clone(),
             range: Some(range(&args)),
         };
-        let mut answers = client.api().stream(rpc::CONTAINER_LOGS, &request).await?;
+        let mut answers = client.stream(rpc::CONTAINER_LOGS, &request).await?;
         let front = LinePrefix::default();
         let (mut outputs, mut failures) = (Lines::default(), Lines::default());
         while let Some(response) = next_response(&mut answers).await? {
@@ -245,7 +241,7 @@ fn stamp(at_ns: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::grammar::{Cli, Command};
+    use crate::commands::grammar::{CommandLine, RootCommand};
     use clap::Parser;
 
     fn args(options: &[&str]) -> LogsArgs {
@@ -253,8 +249,10 @@ mod tests {
             .iter()
             .chain(options)
             .chain(&["web"]);
-        match Cli::try_parse_from(words).unwrap().command {
-            Command::Service(crate::commands::service::args::ServiceCommand::Logs(args)) => args,
+        match CommandLine::try_parse_from(words).unwrap().command {
+            RootCommand::Service(crate::commands::service::args::ServiceCommand::Logs(args)) => {
+                args
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{bail, ensure};
 use skep_client::{Code, rpc};
-use skep_deploy::query;
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::node::Node;
 use skep_proto::wire::WireId;
 use skep_proto::wire::{self, CostEffect, StopCost, StopKind, TurnPhase, TurnStep};
 use tokio::signal::ctrl_c;
@@ -36,12 +35,12 @@ pub(super) async fn interrupted() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Returns what a stop costs, or `None` if the leader's release cannot tell.
+/// Returns what a stop costs.
 pub(super) async fn costs(
     client: &Client,
     node: &str,
     kind: StopKind,
-) -> anyhow::Result<Option<Vec<StopCost>>> {
+) -> anyhow::Result<Vec<StopCost>> {
     plan(client, node, kind, false).await
 }
 
@@ -50,17 +49,13 @@ async fn plan(
     node: &str,
     kind: StopKind,
     move_volumes: bool,
-) -> anyhow::Result<Option<Vec<StopCost>>> {
+) -> anyhow::Result<Vec<StopCost>> {
     let request = wire::PlanStopRequest {
         node: node.to_owned(),
         kind: kind.into(),
         move_volumes,
-        ..Default::default()
     };
-    match client.api().call(rpc::PLAN_STOP, &request).await {
-        Err(error) if error.code == Code::Unimplemented => Ok(None),
-        response => Ok(Some(response?.costs)),
-    }
+    Ok(client.call(rpc::PLAN_STOP, &request).await?.costs)
 }
 
 /// Whether a cost makes the command fail.
@@ -105,8 +100,6 @@ impl Stop {
         for node in nodes {
             let name = &node.description.hostname;
             let costs = plan(client, &node.id.to_string(), self.kind, moves_volumes).await?;
-            let costs =
-                costs.context("the managers do not support --plan yet; upgrade them first")?;
             if costs.is_empty() {
                 output::line(&format!("{name}: nothing is at stake"))?;
             }
@@ -119,12 +112,12 @@ impl Stop {
         Ok(())
     }
 
-    /// Waits until the node may be stopped. Returns `None` at once if the managers are too old for turns.
+    /// Waits until the node may be stopped.
     pub(super) async fn take_turn<'a>(
         self,
         client: &'a Client,
         node: &Node,
-    ) -> anyhow::Result<Option<Turn<'a>>> {
+    ) -> anyhow::Result<Turn<'a>> {
         let id = RequestId::new(rand::random()).to_bytes();
         let mut turn = Turn {
             client,
@@ -135,22 +128,22 @@ impl Stop {
         };
 
         let _waiting = WAITING.lock().await;
-        let is_granted = tokio::select! {
-            is_granted = self.await_grant(&mut turn, node) => is_granted?,
+        tokio::select! {
+            granted = self.await_grant(&mut turn, node) => granted?,
             Ok(()) = ctrl_c() => {
                 let _ = timeout(CANCEL_TIMEOUT, turn.cancel()).await;
                 bail!("interrupted; the node was not stopped");
             }
-        };
-        Ok(is_granted.then_some(turn))
+        }
+        Ok(turn)
     }
 
-    /// Requests a turn, after those that the node has. Returns `None` if the managers are too old.
+    /// Requests a turn, after those that the node has.
     async fn queue(
         self,
         turn: &Turn<'_>,
         node: &Node,
-    ) -> anyhow::Result<Option<wire::RequestTurnResponse>> {
+    ) -> anyhow::Result<wire::RequestTurnResponse> {
         let request = wire::RequestTurnRequest {
             request: turn.id.clone(),
             node: node.id.to_string(),
@@ -159,14 +152,12 @@ impl Stop {
             timeout_ms: u64::try_from(self.timeout.as_millis())
                 .unwrap_or(u64::MAX)
                 .max(1),
-            ..Default::default()
         };
         let started = Instant::now();
         loop {
-            let busy = match turn.client.api().call(rpc::REQUEST_TURN, &request).await {
-                Err(error) if error.code == Code::Unimplemented => return Ok(None),
+            let busy = match turn.client.call(rpc::REQUEST_TURN, &request).await {
                 Err(error) if error.code == Code::AlreadyExists => error,
-                response => return Ok(Some(response?)),
+                response => return Ok(response?),
             };
             output::notice(&format!("{}: waiting: {busy}", node.description.hostname));
 
@@ -188,11 +179,9 @@ impl Stop {
         }
     }
 
-    /// Returns `false` if the managers are too old.
-    async fn await_grant(self, turn: &mut Turn<'_>, node: &Node) -> anyhow::Result<bool> {
-        let Some(queued) = self.queue(turn, node).await? else {
-            return Ok(false);
-        };
+    /// Requests a turn and waits until it is granted, showing its costs.
+    async fn await_grant(self, turn: &mut Turn<'_>, node: &Node) -> anyhow::Result<()> {
+        let queued = self.queue(turn, node).await?;
         turn.id = queued.turn;
 
         let mut shown = BTreeSet::new();
@@ -218,7 +207,7 @@ impl Stop {
             match response.phase() {
                 TurnPhase::Granted => {
                     turn.detects_reboot = response.detects_reboot;
-                    return Ok(true);
+                    return Ok(());
                 }
                 TurnPhase::Failed => bail!(response.error),
                 TurnPhase::Recovering | TurnPhase::Succeeded => {
@@ -236,41 +225,10 @@ impl Stop {
         node: &Node,
         work: impl Future<Output = anyhow::Result<T>>,
     ) -> anyhow::Result<T> {
-        let Some(turn) = self.take_turn(client, node).await? else {
-            self.check_without_turn(client, node).await?;
-            return work.await;
-        };
+        let turn = self.take_turn(client, node).await?;
         let result = turn.hold(work).await;
         turn.cancel().await;
         result
-    }
-
-    /// The check just before a stop, for managers that are too old for turns. It cannot see another command.
-    pub(super) async fn check_without_turn(
-        self,
-        client: &Client,
-        node: &Node,
-    ) -> anyhow::Result<()> {
-        let started = Instant::now();
-        loop {
-            let nodes = query::nodes(client).await?;
-            let missing = nodes.iter().find(|(other, is_reachable)| {
-                other.spec.role == Role::Manager
-                    && !(*is_reachable && other.status.state == NodeState::Up)
-            });
-            // The managers themselves refuse a demotion that costs the quorum.
-            let Some((missing, _)) =
-                missing.filter(|_| node.manages() && self.kind != StopKind::Removal)
-            else {
-                return Ok(());
-            };
-            ensure!(
-                started.elapsed() < self.timeout,
-                "the node was not stopped, because manager {} is unreachable; repair or demote it",
-                missing.description.hostname
-            );
-            sleep(POLL_INTERVAL).await;
-        }
     }
 }
 
@@ -290,7 +248,6 @@ impl Turn<'_> {
             node: self.node.to_string(),
             turn: self.id.clone(),
             step: step.into(),
-            ..Default::default()
         }
     }
 
@@ -305,7 +262,6 @@ impl Turn<'_> {
         loop {
             match self
                 .client
-                .api()
                 .once()
                 .call(rpc::ADVANCE_TURN, &self.request(step))
                 .await
@@ -358,7 +314,6 @@ impl Turn<'_> {
     pub(super) async fn cancel(&self) {
         let _ = self
             .client
-            .api()
             .call(rpc::ADVANCE_TURN, &self.request(TurnStep::Cancel))
             .await;
     }

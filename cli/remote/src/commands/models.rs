@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 use skep_docker::model::Table;
-pub use skep_docker::model::to_json;
+pub(crate) use skep_docker::model::to_json;
 
 skep_docker::responses! {
     /// `context inspect`. The default context has only a name and an endpoint.

@@ -1,6 +1,6 @@
 //! `skep network`.
 
-pub mod args;
+pub(crate) mod args;
 mod bridges;
 pub(super) mod doctor;
 mod members;
@@ -12,12 +12,11 @@ use anyhow::Context;
 use skep_client::{Code, Prune, RpcError, rpc};
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
 use skep_proto::ids::NetworkId;
-use skep_proto::level::Feature;
 use skep_proto::network::NetworkSpec;
 use skep_proto::validate;
 use skep_proto::wire;
 
-use super::client::{Client, is_not_found, require_cluster_feature};
+use super::client::{Client, is_not_found};
 use super::objects::{for_each, labels, prune_options, run_prune};
 use super::rows::{NetworkRow, stamp};
 use super::{docker, image};
@@ -34,7 +33,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: NetworkCommand) -> anyhow::Result<ExitCode> {
     match command {
         NetworkCommand::Create(args) => create(client, args).await,
         NetworkCommand::Connect {
@@ -92,14 +91,11 @@ async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
         );
         return bridges::create(client, &spec).await;
     }
-    if spec.encrypted {
-        require_cluster_feature(client, Feature::EncryptedNetworks).await?;
-    }
     let message = wire::CreateNetworkRequest {
         spec: Some(wire::NetworkSpec::from(&spec)),
         ..Default::default()
     };
-    let response = client.api().call(rpc::CREATE_NETWORK, &message).await?;
+    let response = client.call(rpc::CREATE_NETWORK, &message).await?;
     for warning in response
         .warnings
         .iter()
@@ -127,7 +123,7 @@ const FIELDS: &[Column<NetworkRow>] = &[
 
 async fn entries(client: &Client) -> anyhow::Result<Vec<wire::NetworkEntry>> {
     let mut entries = bridges::all(client).await?;
-    let response = client.api().query(rpc::LIST_NETWORKS).await;
+    let response = client.query(rpc::LIST_NETWORKS).await;
     match response.map_err(anyhow::Error::from) {
         Ok(response) => entries.extend(response.networks),
         // Only a manager knows the overlays.
@@ -190,7 +186,7 @@ async fn get(client: &Client, reference: String) -> anyhow::Result<wire::Network
                 reference,
                 ..Default::default()
             };
-            let own = client.api().call(rpc::FIND_NETWORK, &request).await;
+            let own = client.call(rpc::FIND_NETWORK, &request).await;
             own.map_err(|_| error)
         }
         found => found,
@@ -202,7 +198,7 @@ async fn get_overlay(client: &Client, reference: String) -> anyhow::Result<wire:
         reference,
         ..Default::default()
     };
-    Ok(client.api().call(rpc::GET_NETWORK, &message).await?)
+    Ok(client.call(rpc::GET_NETWORK, &message).await?)
 }
 
 async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
@@ -251,7 +247,7 @@ async fn remove(client: &Client, reference: &str) -> anyhow::Result<()> {
         reference: reference.to_owned(),
         ..Default::default()
     };
-    client.api().call(rpc::REMOVE_NETWORK, &message).await?;
+    client.call(rpc::REMOVE_NETWORK, &message).await?;
     Ok(())
 }
 
@@ -261,7 +257,7 @@ async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<ExitCode> {
     if !args.force && !image::local::confirm(prompt)? {
         return Ok(ExitCode::SUCCESS);
     }
-    run_prune(Prune::networks(&client.api(), &options).await?).await?;
+    run_prune(Prune::networks(client, &options).await?).await?;
     Ok(ExitCode::SUCCESS)
 }
 

@@ -8,11 +8,9 @@ use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_client::{Code, rpc};
-use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeSpec, Role};
-use skep_proto::spec::MountSource;
 use skep_proto::wire;
 
 use super::client::Client;
@@ -24,7 +22,6 @@ use super::task::capital;
 use super::volume::cluster;
 use super::{docker, task};
 use crate::args::objects::{InspectArgs, ListArgs};
-pub use crate::compat::commands::run_node as run;
 use crate::output::{self, Column, ListLayout};
 
 /// The maximum number of attempts to update a node that keeps changing.
@@ -34,17 +31,17 @@ const MAX_ATTEMPTS: u32 = 5;
 const IN_MAINTENANCE: &str = "maintenance";
 
 /// Runs a `skep node` command.
-pub(crate) async fn execute(client: &Client, command: NodeRequest) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: NodeRequest) -> anyhow::Result<ExitCode> {
     match command {
         NodeRequest::Ls(args) => ls(client, args).await,
         NodeRequest::Inspect(args) => inspect(client, args).await,
-        NodeRequest::Ps { args, naming } => ps(client, args, naming.into()).await,
+        NodeRequest::Ps(args) => ps(client, args).await,
         NodeRequest::Update(args) => update(client, args).await,
         NodeRequest::Promote(args) => assign(client, &args.nodes, Role::Manager).await,
         NodeRequest::Demote(args) => assign(client, &args.nodes, Role::Worker).await,
         NodeRequest::Rm(args) => rm(client, args).await,
-        NodeRequest::Drain { args, plan: true } => drain::plan(client, &args).await,
-        NodeRequest::Drain { args, plan: false } => drain::run(client, args).await,
+        NodeRequest::Drain(args) if args.plan => drain::plan(client, &args).await,
+        NodeRequest::Drain(args) => drain::run(client, args).await,
         NodeRequest::Maintain(args) => maintain::run(client, args).await,
     }
 }
@@ -91,7 +88,7 @@ const FIELDS: &[Column<NodeRow>] = &[
 ];
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = client.api().query(rpc::LIST_NODES).await?;
+    let response = client.query(rpc::LIST_NODES).await?;
     let mut rows = response
         .nodes
         .into_iter()
@@ -108,12 +105,12 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Marks the nodes that are down in their maintenance turn. Older managers have no turns.
+/// Marks the nodes that are down in their maintenance turn.
 async fn mark_maintenance(client: &Client, rows: &mut [NodeRow]) {
     if rows.iter().all(|row| row.state == "ready") {
         return;
     }
-    let response = client.api().once().query(rpc::LIST_TURNS).await;
+    let response = client.once().query(rpc::LIST_TURNS).await;
     let turns = response.unwrap_or_default().turns;
     let nodes = turns
         .iter()
@@ -146,19 +143,19 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: NodePsArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
+async fn ps(client: &Client, args: NodePsArgs) -> anyhow::Result<ExitCode> {
     let mut nodes = Vec::new();
     for text in &args.nodes {
         nodes.push(reference(client, text).await?);
     }
-    task::list_with(
+    task::list(
         client,
         wire::ListTasksRequest {
             nodes,
             ..Default::default()
         },
         &args.list,
-        naming,
+        args.naming.into(),
     )
     .await
 }
@@ -227,7 +224,7 @@ pub(super) async fn change(
             spec: Some(wire::NodeSpec::from(&spec)),
             ..Default::default()
         };
-        let changed = client.api().call(rpc::UPDATE_NODE, &message).await;
+        let changed = client.call(rpc::UPDATE_NODE, &message).await;
         tries -= 1;
         match changed {
             Ok(_) => return Ok(node),
@@ -258,10 +255,7 @@ async fn assign(client: &Client, nodes: &[String], role: Role) -> anyhow::Result
 async fn rm(client: &Client, args: NodeRmArgs) -> anyhow::Result<ExitCode> {
     let force = args.force;
     for_each(&args.nodes, |reference| async move {
-        let warnings = match cluster::removal_warnings(client, &reference).await {
-            Some(warnings) => warnings,
-            None => sticky_volumes(client, &reference).await?,
-        };
+        let warnings = cluster::removal_warnings(client, &reference).await;
         remove(client, &reference, force).await?;
         warnings.iter().for_each(|it| output::notice(it));
         Ok(output::line(&reference)?)
@@ -275,43 +269,6 @@ pub(super) async fn remove(client: &Client, reference: &str, force: bool) -> any
         force,
         ..Default::default()
     };
-    client.api().call(rpc::REMOVE_NODE, &message).await?;
+    client.call(rpc::REMOVE_NODE, &message).await?;
     Ok(())
-}
-
-/// Warns of the sticky volumes that only this node has, in a cluster below feature level 7.
-async fn sticky_volumes(client: &Client, reference: &str) -> anyhow::Result<Vec<String>> {
-    let node = Node::try_from(
-        get(client, reference)
-            .await?
-            .node
-            .context("the response has no node")?,
-    )?;
-    let mut only_here: BTreeSet<String> = node.description.volumes.into_iter().collect();
-    if only_here.is_empty() {
-        return Ok(Vec::new());
-    }
-    for (other, _) in query::nodes(client).await? {
-        if other.id != node.id {
-            only_here.retain(|name| !other.description.volumes.contains(name));
-        }
-    }
-    let mut found = Vec::new();
-    for service in query::services(client).await? {
-        for mount in &service.spec.task.container.mounts {
-            if let MountSource::Volume(volume) = &mount.source
-                && let Some(name) = volume
-                    .name
-                    .as_ref()
-                    .filter(|it| volume.sticky && only_here.contains(*it))
-            {
-                found.push(format!(
-                    "Warning: the sticky volume {name} of service {} was only on {reference}. Its data stays on that \
-                     machine; the service's tasks start on another node with an empty volume.",
-                    service.spec.name
-                ));
-            }
-        }
-    }
-    Ok(found)
 }

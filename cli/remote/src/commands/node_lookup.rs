@@ -16,7 +16,7 @@ pub(super) async fn reference(client: &Client, text: &str) -> anyhow::Result<Str
         !client.is_substitute(),
         "\"self\" is the host of the context, which is not in use; give the name of the node"
     );
-    let node = client.api().query(rpc::STATUS).await?.node;
+    let node = client.query(rpc::STATUS).await?.node;
     let node = node.context("this node is not in a cluster; create one with: skep swarm init")?;
     Ok(wire::id::<NodeId>(&node, "node")?.to_string())
 }
@@ -26,5 +26,5 @@ pub(super) async fn get(client: &Client, text: &str) -> anyhow::Result<wire::Nod
         reference: reference(client, text).await?,
         read: None,
     };
-    Ok(client.api().call(rpc::GET_NODE, &message).await?)
+    Ok(client.call(rpc::GET_NODE, &message).await?)
 }

@@ -83,14 +83,14 @@ async fn add(client: &Client, args: AddArgs) -> anyhow::Result<ExitCode> {
         period_ms: u64::try_from(period.as_millis()).unwrap_or(u64::MAX),
         ..Default::default()
     };
-    client.api().call(rpc::ADD_WEBHOOK, &message).await?;
+    client.call(rpc::ADD_WEBHOOK, &message).await?;
     output::line(&message.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
     let message = wire::ListWebhooksRequest::default();
-    let listed = client.api().call(rpc::LIST_WEBHOOKS, &message).await?;
+    let listed = client.call(rpc::LIST_WEBHOOKS, &message).await?;
     let rows = listed.webhooks.into_iter().map(|webhook| {
         let format = webhook
             .format()
@@ -117,11 +117,8 @@ async fn list(client: &Client, args: &ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn test(client: &Client, name: String) -> anyhow::Result<()> {
-    let message = wire::TestWebhookRequest {
-        name,
-        ..Default::default()
-    };
-    let sent = client.api().call(rpc::TEST_WEBHOOK, &message).await;
+    let message = wire::TestWebhookRequest { name };
+    let sent = client.call(rpc::TEST_WEBHOOK, &message).await;
     sent.with_context(|| format!("cannot test webhook {}", message.name))?;
     Ok(output::line(&format!(
         "{}: the receiver accepted the message",
@@ -134,6 +131,6 @@ async fn remove(client: &Client, name: String) -> anyhow::Result<()> {
         name,
         ..Default::default()
     };
-    client.api().call(rpc::REMOVE_WEBHOOK, &message).await?;
+    client.call(rpc::REMOVE_WEBHOOK, &message).await?;
     Ok(output::line(&message.name)?)
 }

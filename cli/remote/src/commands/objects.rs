@@ -39,31 +39,18 @@ pub(super) fn prune_options(filters: &[String]) -> anyhow::Result<PruneOptions> 
     Ok(options)
 }
 
-/// What a prune has removed.
-pub(super) struct Pruned {
-    pub(super) names: Vec<String>,
-    pub(super) bytes: u64,
-}
+/// Runs a prune, prints what becomes of each object, and returns the reclaimed bytes.
+pub(super) async fn run_prune(mut prune: Prune) -> anyhow::Result<u64> {
+    client::show_warnings(&prune.warnings);
 
-/// Runs a prune, and prints what becomes of each object.
-pub(super) async fn run_prune(mut prune: Prune) -> anyhow::Result<Pruned> {
-    for warning in &prune.warnings {
-        output::notice(&format!("Warning: {warning}"));
-    }
-
-    let mut names = Vec::new();
-    while let Some(Removal { name, error, .. }) = prune.remove_next().await {
+    while let Some(Removal { name, error }) = prune.remove_next().await {
         if let Some(error) = error {
             output::notice(&format!("{name} was not removed: {error}"));
         } else {
             output::line(&name)?;
-            names.push(name);
         }
     }
-    Ok(Pruned {
-        names,
-        bytes: prune.finish()?,
-    })
+    Ok(prune.finish()?)
 }
 
 /// Runs `each` for every object, continuing after errors. Returns a failure code if any failed.

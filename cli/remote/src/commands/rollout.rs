@@ -25,7 +25,7 @@ use crate::output::{self, Column};
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: RolloutCommand) -> anyhow::Result<ExitCode> {
     match command {
         RolloutCommand::Status(args) => {
             let request = Request {
@@ -105,7 +105,7 @@ async fn send_action(
         revision: None,
         ..Default::default()
     };
-    Ok(client.api().call(rpc::CHANGE_ROLLOUT, &message).await?)
+    Ok(client.call(rpc::CHANGE_ROLLOUT, &message).await?)
 }
 
 /// A revision in a list.

@@ -104,7 +104,7 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
                     host,
                     ..Default::default()
                 };
-                client.api().call(rpc::RENEW_CERTIFICATE, &message).await?;
+                client.call(rpc::RENEW_CERTIFICATE, &message).await?;
                 Ok(output::line(&message.host)?)
             })
             .await;
@@ -122,7 +122,7 @@ pub(super) async fn run(client: &Client, command: RouteCommand) -> anyhow::Resul
 }
 
 async fn list(client: &Client) -> anyhow::Result<wire::ListRoutesResponse> {
-    Ok(client.api().query(rpc::LIST_ROUTES).await?)
+    Ok(client.query(rpc::LIST_ROUTES).await?)
 }
 
 fn warn(warnings: &[String]) {
@@ -184,10 +184,7 @@ async fn update(client: &Client, settings: BTreeMap<String, String>) -> anyhow::
         settings,
         ..Default::default()
     };
-    client
-        .api()
-        .call(rpc::UPDATE_ROUTE_SETTINGS, &message)
-        .await?;
+    client.call(rpc::UPDATE_ROUTE_SETTINGS, &message).await?;
     Ok(())
 }
 
@@ -223,11 +220,8 @@ async fn migrate(
     only_plans: bool,
     args: &ListArgs,
 ) -> anyhow::Result<()> {
-    let message = wire::PlanMigrationRequest {
-        settings,
-        ..Default::default()
-    };
-    let plan = client.api().call(rpc::PLAN_MIGRATION, &message).await?;
+    let message = wire::PlanMigrationRequest { settings };
+    let plan = client.call(rpc::PLAN_MIGRATION, &message).await?;
     if !only_plans {
         let mut all = list(client).await?.settings;
         all.extend(message.settings.clone());
@@ -264,7 +258,7 @@ async fn migrate(
 /// Runs a change of a node, and prints the warnings about routes that it causes. An error in reading those is ignored.
 pub(super) async fn with_new_warnings<T>(client: &Client, change: impl Future<Output = T>) -> T {
     let read = async || {
-        let listed = client.api().once().query(rpc::LIST_ROUTES);
+        let listed = client.once().query(rpc::LIST_ROUTES);
         let listed = tokio::time::timeout(WARNING_TIMEOUT, listed).await;
         Some(listed.ok()?.ok()?.warnings)
     };
@@ -282,7 +276,7 @@ pub(super) async fn with_new_warnings<T>(client: &Client, change: impl Future<Ou
 /// Names the sites that go with the services that `is_removed` selects by their id and name. It must not keep them from
 /// being removed, so an error is ignored.
 pub(super) async fn warn_of_removal(client: &Client, is_removed: impl Fn(&str, &str) -> bool) {
-    let listed = client.api().once().query(rpc::LIST_ROUTES);
+    let listed = client.once().query(rpc::LIST_ROUTES);
     let Ok(Ok(listed)) = tokio::time::timeout(WARNING_TIMEOUT, listed).await else {
         return;
     };

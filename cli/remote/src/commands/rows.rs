@@ -6,7 +6,7 @@ use anyhow::Context;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde::Serialize;
-pub use skep_deploy::clock::rfc3339 as time;
+pub(crate) use skep_deploy::clock::rfc3339 as time;
 use skep_proto::network::Network;
 use skep_proto::node::Node;
 use skep_proto::service::{PortBinding, Service};
@@ -15,11 +15,8 @@ use skep_proto::task::Task;
 use skep_proto::time::WallTime;
 use skep_proto::wire;
 
-#[doc(hidden)]
-pub use crate::compat::in_commands_rows::*;
-
 /// Formats a time as Docker's lists do, in the local time zone: `2026-01-31 12:00:00 +0000 UTC`.
-pub fn stamp(at: &str) -> String {
+pub(crate) fn stamp(at: &str) -> String {
     let stamp = |at: Timestamp| {
         let at = at.to_zoned(TimeZone::system());
         at.strftime("%Y-%m-%d %H:%M:%S %z %Z").to_string()
@@ -28,7 +25,7 @@ pub fn stamp(at: &str) -> String {
 }
 
 /// Formats a time relative to now, in one unit: `5 seconds ago`.
-pub fn ago(at: &str) -> String {
+pub(crate) fn ago(at: &str) -> String {
     let Ok(then) = at.parse::<Timestamp>() else {
         return String::new();
     };
@@ -47,7 +44,7 @@ pub fn ago(at: &str) -> String {
 
 /// A service in a list.
 #[derive(Serialize, Debug)]
-pub struct ServiceRow {
+pub(crate) struct ServiceRow {
     /// ID.
     pub id: String,
     /// Name.
@@ -70,6 +67,9 @@ pub struct ServiceRow {
     pub ports: Vec<String>,
     /// The user's labels.
     pub labels: BTreeMap<String, String>,
+    /// The name of its worst problem, or a word such as `running`. Only lists have it.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub status: String,
 }
 
 impl ServiceRow {
@@ -77,7 +77,7 @@ impl ServiceRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: wire::ServiceEntry) -> anyhow::Result<Self> {
+    pub(crate) fn read(entry: wire::ServiceEntry) -> anyhow::Result<Self> {
         let service = Service::try_from(entry.service.context("the response has no service")?)?;
         Ok(Self {
             id: service.id.to_string(),
@@ -99,12 +99,13 @@ impl ServiceRow {
                 .map(|it| service_port(&service, it))
                 .collect(),
             labels: service.spec.labels.clone(),
+            status: String::new(),
         })
     }
 }
 
 /// Returns Docker's name for a service mode.
-pub fn mode(mode: Mode) -> &'static str {
+pub(crate) fn mode(mode: Mode) -> &'static str {
     match mode {
         Mode::Replicated { .. } => "replicated",
         Mode::Global => "global",
@@ -131,7 +132,7 @@ fn service_port(service: &Service, binding: &PortBinding) -> String {
 }
 
 /// `*:8080->80/tcp`
-pub fn port(binding: &PortBinding) -> String {
+pub(crate) fn port(binding: &PortBinding) -> String {
     let protocol = match binding.protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
@@ -149,7 +150,7 @@ pub fn port(binding: &PortBinding) -> String {
 
 /// A task in a list.
 #[derive(Serialize, Debug)]
-pub struct TaskRow {
+pub(crate) struct TaskRow {
     /// The ID of the task and of its container.
     pub id: String,
     /// SERVICE.SLOT
@@ -184,6 +185,9 @@ pub struct TaskRow {
     pub canary: bool,
     /// Ports published in host mode, in Docker's format.
     pub ports: Vec<String>,
+    /// Why it should run and does not yet; empty if its error says so. Only tables show it.
+    #[serde(skip)]
+    pub delay: String,
 }
 
 impl TaskRow {
@@ -191,12 +195,13 @@ impl TaskRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: wire::TaskEntry) -> anyhow::Result<Self> {
+    pub(crate) fn read(entry: wire::TaskEntry) -> anyhow::Result<Self> {
         let task = Task::try_from(entry.task.context("the response has no task")?)?;
         let spec = entry.spec.map(TaskSpec::try_from).transpose()?;
         let ports = entry.ports.into_iter().map(PortBinding::try_from);
         Ok(Self {
             canary: entry.canary,
+            delay: String::new(),
             ports: ports
                 .map(|binding| Ok(port(&binding?)))
                 .collect::<anyhow::Result<_>>()?,
@@ -227,7 +232,7 @@ impl TaskRow {
 
 /// A node in a list.
 #[derive(Serialize, Debug)]
-pub struct NodeRow {
+pub(crate) struct NodeRow {
     /// ID.
     pub id: String,
     /// Host name.
@@ -280,7 +285,7 @@ impl NodeRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: wire::NodeEntry) -> anyhow::Result<Self> {
+    pub(crate) fn read(entry: wire::NodeEntry) -> anyhow::Result<Self> {
         let node = Node::try_from(entry.node.context("the response has no node")?)?;
         let manager = match (node.manages(), entry.leader, entry.reachable) {
             (false, ..) => "",
@@ -322,7 +327,7 @@ impl NodeRow {
 
 /// A network in a list.
 #[derive(Serialize, Debug)]
-pub struct NetworkRow {
+pub(crate) struct NetworkRow {
     /// ID.
     pub id: String,
     /// Name.
@@ -358,7 +363,7 @@ impl NetworkRow {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: wire::NetworkEntry) -> anyhow::Result<Self> {
+    pub(crate) fn read(entry: wire::NetworkEntry) -> anyhow::Result<Self> {
         let network = Network::try_from(entry.network.context("the response has no network")?)?;
         let (driver, scope) = match network.is_bridge() {
             true => ("bridge", "local"),

@@ -8,7 +8,6 @@ mod cluster;
 mod host;
 mod join;
 mod machines;
-mod older_managers;
 mod preflight;
 mod reboot;
 mod retire;

@@ -19,7 +19,7 @@ const NAME: &str = "skep";
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub fn complete(args: CompletionArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn complete(args: CompletionArgs) -> anyhow::Result<ExitCode> {
     print(&script(args.shell))
 }
 
@@ -27,7 +27,7 @@ pub fn complete(args: CompletionArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// Fails if a page cannot be written.
-pub fn manual(args: &ManArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn manual(args: &ManArgs) -> anyhow::Result<ExitCode> {
     let Some(directory) = &args.dir else {
         let mut page = Vec::new();
         clap_mangen::Man::new(grammar::command())

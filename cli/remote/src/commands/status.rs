@@ -5,11 +5,10 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use skep_deploy::query;
 use skep_proto::time::WallTime;
 use skep_proto::wire;
 
-use super::client::{Client, rpc_error};
+use super::client::Client;
 use super::rows::{self, ago};
 use crate::output::{self, Format, escape, fit};
 
@@ -74,8 +73,7 @@ struct ProblemRow {
 }
 
 pub(super) async fn run(client: &Client, args: StatusArgs) -> anyhow::Result<ExitCode> {
-    let response = query::status(client.connection(), false).await;
-    let status = ClusterStatus::from(response.map_err(|status| rpc_error(&status))?);
+    let status = ClusterStatus::from(client.cluster_status(false).await?);
 
     match args.format {
         Format::Table if io::stdout().is_terminal() => {

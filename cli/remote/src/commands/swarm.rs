@@ -1,11 +1,10 @@
 //! `skep swarm`.
 
 mod addresses;
-pub mod args;
+pub(crate) mod args;
 pub(super) mod backup;
 mod backup_file;
 mod ca;
-pub mod listen_args;
 pub(super) mod unlock;
 
 use std::net::SocketAddr;
@@ -14,11 +13,9 @@ use std::time::Duration;
 
 use anyhow::Context;
 use skep_client::rpc;
-use skep_deploy::client::feature_level;
 use skep_machine::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::node::Availability;
 use skep_proto::option::VolumeLoss;
 use skep_proto::wire;
@@ -26,7 +23,6 @@ use skep_proto::wire;
 use super::client::Client;
 use super::encryption;
 use super::objects::labels;
-pub use crate::compat::commands::run_swarm as run;
 use crate::output;
 use addresses::Addresses;
 use args::{
@@ -39,7 +35,7 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 const SESSION_POLL: Duration = Duration::from_millis(20);
 
 /// Runs a `skep swarm` command.
-pub(crate) async fn execute(client: &Client, command: SwarmRequest) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: SwarmRequest) -> anyhow::Result<ExitCode> {
     match command {
         SwarmRequest::Init(args) => init(client, args).await,
         SwarmRequest::Join(args) => join(client, args).await,
@@ -49,19 +45,7 @@ pub(crate) async fn execute(client: &Client, command: SwarmRequest) -> anyhow::R
         SwarmRequest::Leave(args) => leave(client, args).await,
         SwarmRequest::Unlock => unlock::unlock(client).await,
         SwarmRequest::UnlockKey(args) => unlock::key(client, &args).await,
-        SwarmRequest::Update {
-            args,
-            on_volume_loss,
-            encrypt,
-        } => {
-            // First, so that a refusal changes nothing else.
-            if let Some(enabled) = encrypt {
-                encryption::set(client, enabled).await?;
-            }
-            // `auto` is no `VolumeLoss`, and restores the default.
-            let on_loss = on_volume_loss.map(|value| value.parse::<VolumeLoss>().ok().into());
-            update(client, args, on_loss).await
-        }
+        SwarmRequest::Update(args) => update(client, args).await,
         SwarmRequest::Backup(args) => backup::save(client, &args).await,
         SwarmRequest::Restore(args) => backup::restore(client, &args).await,
     }
@@ -109,7 +93,7 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
         force_new_cluster: args.force_new_cluster,
         autolock: args.autolock,
     };
-    let response = client.api().call(rpc::INIT, &message).await?;
+    let response = client.call(rpc::INIT, &message).await?;
     client.adopt_cluster().await;
     addresses.finish(client).await?;
     if args.force_new_cluster {
@@ -154,7 +138,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
         availability: available(args.availability),
         labels: labels(&args.label).context("--label")?,
     };
-    let response = client.api().call(rpc::JOIN, &message).await?;
+    let response = client.call(rpc::JOIN, &message).await?;
     client.adopt_cluster().await;
     addresses.finish(client).await?;
     let role = match response.role() {
@@ -172,7 +156,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
 async fn warn_without_session(client: &Client) {
     let mut managers = Vec::new();
     let connected = async {
-        while let Ok(status) = client.api().query(rpc::STATUS).await {
+        while let Ok(status) = client.query(rpc::STATUS).await {
             if status.connected {
                 return;
             }
@@ -212,7 +196,7 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
         rotate,
         ..Default::default()
     };
-    let response = client.api().call(rpc::JOIN_TOKENS, &message).await?;
+    let response = client.call(rpc::JOIN_TOKENS, &message).await?;
     let (name, token) = match args.role {
         RoleArg::Worker => ("worker", response.worker),
         RoleArg::Manager => ("manager", response.manager),
@@ -236,24 +220,15 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
 }
 
 /// Updates the cluster settings.
-async fn update(
-    client: &Client,
-    args: ClusterArgs,
-    on_loss: Option<wire::VolumeLoss>,
-) -> anyhow::Result<ExitCode> {
-    let ownership = ClusterFeature::VolumeOwnership;
-    if on_loss.is_some() {
-        ownership
-            .require(feature_level(client).await?)
-            .map_err(anyhow::Error::msg)?;
+async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> {
+    // First, so that a refusal changes nothing else.
+    if let Some(enabled) = args.encrypt {
+        encryption::set(client, enabled).await?;
     }
+
     let millis = |duration: Option<Duration>| {
         duration.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
     };
-    let stateful = args.stateful_lost_after.map(|_| Feature::StatefulWait);
-    if let Some(feature) = stateful.or(args.rebalance_after.map(|_| Feature::Rebalancing)) {
-        super::client::require_cluster_feature(client, feature).await?;
-    }
     let message = wire::UpdateClusterRequest {
         heartbeat_ms: millis(args.heartbeat_period),
         down_after_ms: millis(args.down_after),
@@ -273,29 +248,32 @@ async fn update(
         autolock: args.autolock,
         ..Default::default()
     };
-    let cluster = client.api().call(rpc::UPDATE_CLUSTER, &message).await?;
-    if let Some(on_loss) = on_loss {
+    client.call(rpc::UPDATE_CLUSTER, &message).await?;
+
+    if let Some(value) = args.on_volume_loss {
+        // `auto` is no `VolumeLoss`, and restores the default.
+        let on_loss = wire::VolumeLoss::from(value.parse::<VolumeLoss>().ok());
         let message = wire::SetVolumeLossRequest {
             on_loss: on_loss.into(),
             ..Default::default()
         };
-        client.api().call(rpc::SET_VOLUME_LOSS, &message).await?;
-    } else if stateful.is_some() && cluster.feature_level >= ownership.level() {
+        client.call(rpc::SET_VOLUME_LOSS, &message).await?;
+    } else if args.stateful_lost_after.is_some() {
         output::notice(
             "Warning: after that time, a task whose node is lost starts elsewhere with an empty volume. To prevent \
              that: skep swarm update --on-volume-loss wait",
         );
     }
     output::line("Swarm updated.")?;
-    if let Some(requested) = args.autolock {
-        unlock::report_autolock(client, requested, cluster.autolock).await?;
+    if let Some(enabled) = args.autolock {
+        unlock::report_autolock(client, enabled).await?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
 async fn leave(client: &Client, args: LeaveArgs) -> anyhow::Result<ExitCode> {
     let message = wire::LeaveRequest { force: args.force };
-    client.api().call(rpc::LEAVE, &message).await?;
+    client.call(rpc::LEAVE, &message).await?;
     output::line("Node left the swarm.")?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,8 +1,8 @@
 //! `skep system`.
 
-pub mod args;
+pub(crate) mod args;
 pub(crate) mod dial_stdio;
-pub mod machine;
+pub(crate) mod machine;
 
 use std::process::ExitCode;
 
@@ -14,7 +14,7 @@ use args::SystemCommand;
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, command: SystemCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: SystemCommand) -> anyhow::Result<ExitCode> {
     match command {
         SystemCommand::Events(args) => events::run(client, args).await,
         SystemCommand::Info(args) => machine::about(client, args).await,

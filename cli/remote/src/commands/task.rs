@@ -1,6 +1,6 @@
 //! `skep task`, and the lists of tasks that other commands show.
 
-pub mod args;
+pub(crate) mod args;
 mod debug;
 mod table;
 mod why;
@@ -15,34 +15,28 @@ use skep_proto::wire;
 use super::client::Client;
 use super::rows::TaskRow;
 use super::{docker, exec, logs};
-use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::objects::{InspectArgs, ListArgs, NamingArgs};
 use crate::output;
-use args::{TaskCommand, TaskSubcommand};
-
-pub(crate) async fn execute(client: &Client, command: TaskSubcommand) -> anyhow::Result<ExitCode> {
-    match command {
-        TaskSubcommand::Released(command) => run(client, command).await,
-        TaskSubcommand::Debug(args) => debug::run(client, args).await,
-        TaskSubcommand::Cp(args) => super::standalone::task_cp(client, args).await,
-    }
-}
+use args::TaskCommand;
 
 /// Runs a `skep task` command.
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, command: TaskCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: TaskCommand) -> anyhow::Result<ExitCode> {
     match command {
-        TaskCommand::Ls(args) => list(client, wire::ListTasksRequest::default(), &args).await,
+        TaskCommand::Ls(args) => list(client, Default::default(), &args, Naming::Names).await,
         TaskCommand::Inspect(args) => inspect(client, args).await,
         TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Tasks).await,
         TaskCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Cluster).await,
         TaskCommand::Why(args) => why::run(client, args).await,
+        TaskCommand::Debug(args) => debug::run(client, args).await,
+        TaskCommand::Cp(args) => super::standalone::task_cp(client, args).await,
     }
 }
 
 /// Capitalizes a word for a list.
-pub fn capital(word: &str) -> String {
+pub(crate) fn capital(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map_or_else(String::new, |first| {
         first.to_uppercase().chain(letters).collect()
@@ -67,18 +61,6 @@ fn rows(list: wire::ListTasksAnswer) -> anyhow::Result<Vec<TaskRow>> {
     rows.collect()
 }
 
-/// Prints the tasks that match `filter`, with each slot's newest task first.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub async fn list(
-    client: &Client,
-    filter: wire::ListTasksRequest,
-    args: &ListArgs,
-) -> anyhow::Result<ExitCode> {
-    list_with(client, filter, args, Naming::Names).await
-}
-
 /// How a list refers to the service and the node of a task.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Naming {
@@ -86,8 +68,8 @@ pub(super) enum Naming {
     Ids,
 }
 
-impl From<args::NamingArgs> for Naming {
-    fn from(args: args::NamingArgs) -> Self {
+impl From<NamingArgs> for Naming {
+    fn from(args: NamingArgs) -> Self {
         if args.no_resolve {
             Self::Ids
         } else {
@@ -96,14 +78,14 @@ impl From<args::NamingArgs> for Naming {
     }
 }
 
-/// Like [`list`]. Filters match names with either naming.
-pub(super) async fn list_with(
+/// Prints the tasks that match `filter`, with each slot's newest task first. Filters match names with either naming.
+pub(super) async fn list(
     client: &Client,
     filter: wire::ListTasksRequest,
     args: &ListArgs,
     naming: Naming,
 ) -> anyhow::Result<ExitCode> {
-    let listed = client.api().list_tasks(filter).await?;
+    let listed = client.list_tasks(filter).await?;
     let tasks = listed.tasks.iter().filter_map(|entry| entry.task.as_ref());
     let services = tasks.map(|task| wire::id(&task.service, "service"));
     let services: Vec<ServiceId> = services.collect::<Result<_, _>>()?;
@@ -133,7 +115,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
             reference,
             read: None,
         };
-        let entry = client.api().call(rpc::GET_TASK, &message).await?;
+        let entry = client.call(rpc::GET_TASK, &message).await?;
         details.push(docker::task(&entry)?);
         rows.push(TaskRow::read(entry)?);
     }

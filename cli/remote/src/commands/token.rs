@@ -1,6 +1,6 @@
 //! `skep token`.
 
-pub mod args;
+pub(crate) mod args;
 mod certificates;
 
 use std::collections::BTreeSet;
@@ -15,42 +15,35 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 use serde_json::Value;
 use skep_client::rpc;
-use skep_deploy::client::feature_level;
 use skep_proto::channel::AccessToken;
 use skep_proto::engine_api::ClientCertificate;
 use skep_proto::ids::TokenId;
 use skep_proto::image::Digest;
-use skep_proto::level::{ClusterFeature, Feature};
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, Token, TokenRole, TokenSpec, secret_digest};
 use skep_proto::validate;
 use skep_proto::wire::{self, WireId};
 
-use super::client::{Client, require_cluster_feature};
+use super::client::Client;
 use super::docker::time as docker_time;
 use super::objects::for_each;
 use super::rows::{ago, time};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::commands::models::{self, to_json};
-pub use crate::compat::commands::run_token as run;
 use crate::output::{self, Column};
-use args::{CreateArgs, RightsArgs, TokenLifetime, TokenRoleArg, TokenSubcommand};
+use args::{CreateArgs, TokenCommand, TokenLifetime, TokenRoleArg};
 use certificates::CertificateFiles;
 
 /// Runs a `skep token` command.
-pub(crate) async fn execute(client: &Client, command: TokenSubcommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: TokenCommand) -> anyhow::Result<ExitCode> {
     match command {
-        TokenSubcommand::Create {
-            args,
-            docker_certs,
-            rights,
-        } => match docker_certs {
-            Some(directory) => create_certificate(client, args, &rights, &directory).await,
-            None => create(client, args, &rights).await,
+        TokenCommand::Create(args) => match &args.docker_certs {
+            Some(directory) => create_certificate(client, &args, directory).await,
+            None => create(client, &args).await,
         },
-        TokenSubcommand::Ls(args) => ls(client, args).await,
-        TokenSubcommand::Inspect(args) => inspect(client, args).await,
-        TokenSubcommand::Rm(args) => rm(client, args).await,
+        TokenCommand::Ls(args) => ls(client, args).await,
+        TokenCommand::Inspect(args) => inspect(client, args).await,
+        TokenCommand::Rm(args) => rm(client, args).await,
     }
 }
 
@@ -90,41 +83,26 @@ async fn store(
     args: &CreateArgs,
     id: TokenId,
     digest: Digest,
-    rights: &RightsArgs,
 ) -> anyhow::Result<wire::CreateTokenAnswer> {
-    let failure_logs = rights.failure_logs;
-    let spec = if rights.stack.is_empty() {
+    let spec = if args.stack.is_empty() {
         spec(args)?
     } else {
-        ClusterFeature::StackReleases
-            .require(feature_level(client).await?)
-            .map_err(anyhow::Error::msg)?;
         TokenSpec {
             name: args.name.clone(),
             role: TokenRole::Deploy(DeployScope::default()),
         }
     };
-    if args.before_update {
-        require_cluster_feature(client, Feature::JobsBefore).await?;
-    }
-    if failure_logs {
-        // An older manager would create the token without the right.
-        let level = feature_level(client).await?;
-        ClusterFeature::FailureLogTokens
-            .require(level)
-            .map_err(anyhow::Error::msg)?;
-    }
     let message = wire::CreateTokenRequest {
         id: id.to_bytes(),
         digest: digest.0.to_vec(),
         spec: Some((&spec).into()),
         lasts_ms: lifetime(args).map(wire::millis),
-        stacks: rights.stack.clone(),
-        allowed: rights.allow.clone(),
-        failure_logs,
+        stacks: args.stack.clone(),
+        allowed: args.allow.clone(),
+        failure_logs: args.failure_logs,
         ..Default::default()
     };
-    Ok(client.api().call(rpc::CREATE_TOKEN, &message).await?)
+    Ok(client.call(rpc::CREATE_TOKEN, &message).await?)
 }
 
 fn validity(response: &wire::CreateTokenAnswer) -> String {
@@ -135,24 +113,22 @@ fn validity(response: &wire::CreateTokenAnswer) -> String {
 /// Creates a token for Docker's clients. The key is generated here; the cluster gets the certificate's digest.
 async fn create_certificate(
     client: &Client,
-    args: CreateArgs,
-    rights: &RightsArgs,
+    args: &CreateArgs,
     directory: &Path,
 ) -> anyhow::Result<ExitCode> {
     if args.role == TokenRoleArg::Deploy {
         bail!("--docker-certs gives full or read-only access; use --role admin or --role read");
     }
-    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
+    let cluster = client.query(rpc::GET_CLUSTER).await?;
     let directory = std::path::absolute(directory).context("--docker-certs")?;
-    let certificate = ClientCertificate::generate(&args.name, SystemTime::now(), lifetime(&args))
+    let certificate = ClientCertificate::generate(&args.name, SystemTime::now(), lifetime(args))
         .context("cannot generate a client certificate")?;
     let files = CertificateFiles::write(&directory, &certificate, &cluster.root)?;
     let response = store(
         client,
-        &args,
+        args,
         TokenId::new(rand::random()),
         certificate.digest,
-        rights,
     )
     .await?;
     files.keep();
@@ -167,13 +143,9 @@ async fn create_certificate(
 }
 
 /// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
-async fn create(
-    client: &Client,
-    args: CreateArgs,
-    rights: &RightsArgs,
-) -> anyhow::Result<ExitCode> {
+async fn create(client: &Client, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
-    let response = store(client, &args, id, secret_digest(&secret), rights).await?;
+    let response = store(client, args, id, secret_digest(&secret)).await?;
     let token = AccessToken {
         root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
@@ -290,7 +262,7 @@ const COLUMNS: &[Column<TokenRow>] = &[
 ];
 
 async fn list(client: &Client) -> anyhow::Result<wire::ListTokensAnswer> {
-    Ok(client.api().query(rpc::LIST_TOKENS).await?)
+    Ok(client.query(rpc::LIST_TOKENS).await?)
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
@@ -310,7 +282,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
         let message = wire::GetTokenRequest {
             reference: reference.clone(),
         };
-        let token = client.api().call(rpc::GET_TOKEN, &message).await?;
+        let token = client.call(rpc::GET_TOKEN, &message).await?;
         let token = Token::try_from(token)?;
         let row = TokenRow::of(&token, &list(client).await?);
         documents.push(details(&token, &row));
@@ -350,7 +322,7 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
             reference: reference.clone(),
             ..Default::default()
         };
-        client.api().call(rpc::REMOVE_TOKEN, &message).await?;
+        client.call(rpc::REMOVE_TOKEN, &message).await?;
         Ok(output::line(&reference)?)
     })
     .await

@@ -104,7 +104,7 @@ async fn containers(
     stored: &wire::StoredAnswer,
 ) -> anyhow::Result<Vec<ContainerUsage>> {
     let request = wire::ListContainersRequest {};
-    let entries = client.api().call(rpc::LIST_CONTAINERS, &request).await?;
+    let entries = client.call(rpc::LIST_CONTAINERS, &request).await?;
     let usage = |entry: wire::ContainerEntry| ContainerUsage {
         size: stored.container_bytes.get(&entry.id).copied().unwrap_or(0),
         id: entry.id,
@@ -116,7 +116,7 @@ async fn containers(
 }
 
 async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<ImageUsage>> {
-    let images = client.api().query(rpc::LIST_IMAGES).await?.images;
+    let images = client.query(rpc::LIST_IMAGES).await?.images;
     let usage = |image: wire::NodeImage| {
         let id = wire::digest(&image.digest, "digest")?.to_string();
         let is_it =
@@ -136,7 +136,7 @@ async fn images(client: &Client, of: &[ContainerUsage]) -> anyhow::Result<Vec<Im
 }
 
 async fn volumes(client: &Client, stored: &wire::StoredAnswer) -> anyhow::Result<Vec<VolumeUsage>> {
-    let volumes = client.api().query(rpc::LIST_VOLUMES).await?.volumes;
+    let volumes = client.query(rpc::LIST_VOLUMES).await?.volumes;
     let usage = |volume: wire::Volume| VolumeUsage {
         size: stored.volume_bytes.get(&volume.name).copied().unwrap_or(0),
         links: volume.users.len(),

@@ -1,7 +1,7 @@
 //! The user who runs this command.
 
 /// Returns `user@host`, for the rollout history.
-pub fn current_user() -> String {
+pub(crate) fn current_user() -> String {
     let user = nix::unistd::User::from_uid(nix::unistd::getuid());
     let user = user.ok().flatten().map(|user| user.name);
     let user = user.unwrap_or_else(|| nix::unistd::getuid().to_string());

@@ -1,6 +1,6 @@
 //! `skep volume`.
 
-pub mod args;
+pub(crate) mod args;
 mod backup;
 pub(super) mod cluster;
 pub(super) mod moves;
@@ -21,48 +21,39 @@ use super::objects::{for_each, labels, prune_options, run_prune};
 use super::rows::time;
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::commands::models::{self, to_json};
-pub use crate::compat::commands::run_volume as run;
 use crate::output::{self, Column};
-use args::{CreateArgs, PruneArgs, RmArgs, VolumeSubcommand};
+use args::{CreateArgs, PruneArgs, RmArgs, VolumeCommand};
 
 /// Runs a `skep volume` command.
-pub(crate) async fn execute(
-    client: &Client,
-    command: VolumeSubcommand,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: VolumeCommand) -> anyhow::Result<ExitCode> {
     match command {
-        VolumeSubcommand::Create(args) => create(client, args).await,
-        VolumeSubcommand::Ls { args, cluster } => {
+        VolumeCommand::Create(args) => create(client, args).await,
+        VolumeCommand::Ls { args, cluster } => {
             if cluster {
                 cluster::ls(client, args).await
             } else {
                 ls(client, args).await
             }
         }
-        VolumeSubcommand::Inspect(args) => inspect(client, args).await,
-        VolumeSubcommand::Rm { args, node } => match node {
-            Some(node) => cluster::rm(client, args, &node).await,
+        VolumeCommand::Inspect(args) => inspect(client, args).await,
+        VolumeCommand::Rm(args) => match &args.node {
+            Some(node) => cluster::rm(client, &args, node).await,
             None => rm(client, args).await,
         },
-        VolumeSubcommand::Prune(args) => prune(client, args).await,
-        VolumeSubcommand::Backup {
-            args,
-            allow_outdated,
-            consistent,
-            max_pause,
-        } => {
-            if !allow_outdated {
+        VolumeCommand::Prune(args) => prune(client, args).await,
+        VolumeCommand::Backup(args) => {
+            if !args.allow_outdated {
                 backup::require_current(client, &args.name).await?;
             }
-            if consistent {
-                backup::capture(client, args, max_pause).await
+            if args.consistent {
+                backup::capture(client, args).await
             } else {
                 backup::back_up(client, args).await
             }
         }
-        VolumeSubcommand::Restore(args) => backup::restore(client, args).await,
-        VolumeSubcommand::Move(args) => moves::run(client, args).await,
-        VolumeSubcommand::Use(args) => cluster::use_copy(client, args).await,
+        VolumeCommand::Restore(args) => backup::restore(client, args).await,
+        VolumeCommand::Move(args) => moves::run(client, args).await,
+        VolumeCommand::Use(args) => cluster::use_copy(client, args).await,
     }
 }
 
@@ -90,7 +81,6 @@ struct VolumeRow {
 
 impl VolumeRow {
     fn of(volume: wire::Volume) -> Self {
-        let volume = volume.without_driver_labels();
         Self {
             name: volume.name,
             driver: volume.driver,
@@ -134,20 +124,21 @@ const COLUMNS: &[Column<VolumeRow>] = &[
 async fn create(client: &Client, args: CreateArgs) -> anyhow::Result<ExitCode> {
     let options = labels(&args.opt)?;
     validate::volume_driver("--opt", Some(&args.driver), &options)?;
-    let message =
-        wire::CreateVolumeRequest::new(args.name, &args.driver, options, labels(&args.label)?);
-    let made = client.api().call(rpc::CREATE_VOLUME, &message).await?;
+    let message = wire::CreateVolumeRequest {
+        name: args.name,
+        driver: args.driver,
+        options,
+        labels: labels(&args.label)?,
+    };
+    let made = client.call(rpc::CREATE_VOLUME, &message).await?;
     output::line(&made.name)?;
     Ok(ExitCode::SUCCESS)
 }
 
 async fn all(client: &Client) -> anyhow::Result<Vec<VolumeRow>> {
-    let response = client.api().query(rpc::LIST_VOLUMES).await?;
-    Ok(show_warnings(response)
-        .volumes
-        .into_iter()
-        .map(VolumeRow::of)
-        .collect())
+    let response = client.query(rpc::LIST_VOLUMES).await?;
+    show_warnings(&response.warnings);
+    Ok(response.volumes.into_iter().map(VolumeRow::of).collect())
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
@@ -160,7 +151,6 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
     let (form, mut rows, mut details) = (args.form(), Vec::new(), Vec::new());
     for name in args.objects {
         let found = client
-            .api()
             .call(rpc::GET_VOLUME, &wire::GetVolumeRequest { name })
             .await;
         let row = VolumeRow::of(found?);
@@ -173,11 +163,7 @@ async fn inspect(client: &Client, args: InspectArgs) -> anyhow::Result<ExitCode>
 
 async fn remove(client: &Client, name: String) -> Result<(), RpcError> {
     let message = wire::RemoveVolumeRequest { name };
-    client
-        .api()
-        .call(rpc::REMOVE_VOLUME, &message)
-        .await
-        .map(|_| ())
+    client.call(rpc::REMOVE_VOLUME, &message).await.map(|_| ())
 }
 
 async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
@@ -197,20 +183,9 @@ async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     options.named_volumes = args.all;
     options.measures = false;
     if args.force || confirm(args.all)? {
-        run_prune(Prune::volumes(&client.api(), &options).await?).await?;
+        run_prune(Prune::volumes(client, &options).await?).await?;
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Removes unused anonymous volumes, and returns their names.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub async fn prune_anonymous(client: &Client) -> anyhow::Result<Vec<String>> {
-    let mut options = prune_options(&[])?;
-    options.measures = false;
-    let prune = Prune::volumes(&client.api(), &options).await?;
-    Ok(run_prune(prune).await?.names)
 }
 
 /// Prompts for confirmation. Fails without a terminal, where `--force` is required.

@@ -1,6 +1,6 @@
 //! Shows the progress of one service and reports the outcome of a request as a sentence and an exit code.
 
-pub mod args;
+pub(crate) mod args;
 
 use std::process::ExitCode;
 
@@ -13,8 +13,6 @@ use skep_proto::rollout::{OutcomeState, Request};
 
 use super::client::Client;
 use crate::commands::models::{self, to_json};
-#[doc(hidden)]
-pub use crate::compat::in_commands_watch::*;
 use crate::output::progress::Progress;
 use args::{OutputArg, WaitArgs};
 
@@ -22,7 +20,7 @@ use args::{OutputArg, WaitArgs};
 ///
 /// # Errors
 /// When the service cannot be reached, or no manager answers any more.
-pub async fn until_converged(
+pub(crate) async fn until_converged(
     client: &Client,
     service: &str,
     request: Request,
@@ -42,7 +40,7 @@ pub async fn until_converged(
 ///
 /// # Errors
 /// When nothing can be written.
-pub async fn rollout(
+pub(crate) async fn rollout(
     client: &Client,
     service: &str,
     request: Request,
@@ -167,7 +165,11 @@ impl Watch {
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub fn report(service: &str, end: &RolloutResult, wait: WaitArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn report(
+    service: &str,
+    end: &RolloutResult,
+    wait: WaitArgs,
+) -> anyhow::Result<ExitCode> {
     if wait.output == Some(OutputArg::Json) {
         report_json(service, end)?;
     } else {

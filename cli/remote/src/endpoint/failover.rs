@@ -1,34 +1,12 @@
 //! Keeps an SSH context working when its host is lost: learns the cluster's managers, and tries them in turn.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::Context;
-use serde::{Deserialize, Serialize};
 use skep_proto::node::Node;
 
 use super::ssh::Destination;
 use super::store::ContextFile;
-
-/// How long a context trusts what it has learnt. Learning costs a command two more requests.
-const REFRESH_AFTER: Duration = Duration::from_secs(300);
-
-/// What an SSH context has learnt of its cluster.
-#[derive(Serialize, Deserialize, Default, PartialEq, Eq)]
-pub(crate) struct KnownManagers {
-    /// A machine that has since joined another cluster must not get this one's commands.
-    pub(crate) cluster: String,
-    /// Their SSH destinations, other than the context's host.
-    pub(crate) destinations: Vec<String>,
-    /// When this was learnt, in seconds since 1970.
-    pub(crate) time: i64,
-}
-
-impl KnownManagers {
-    pub(crate) fn is_stale(&self, now: i64) -> bool {
-        now.abs_diff(self.time) >= REFRESH_AFTER.as_secs()
-    }
-}
 
 /// Returns the SSH destination of a node: the one that it was added with, or else its address with the user and the port of
 /// `like`.
@@ -68,6 +46,7 @@ pub(crate) fn alternatives(file: &ContextFile, host: &Destination) -> Vec<Destin
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::endpoint::store::KnownManagers;
 
     #[test]
     fn managers_come_before_other_machines_and_each_is_tried_once() {

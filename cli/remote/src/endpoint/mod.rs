@@ -17,16 +17,14 @@ use skep_proto::channel::{AccessToken, Managers};
 use crate::args::DEFAULT_HOST;
 use skep_machine::daemon::socket_of;
 
-#[doc(hidden)]
-pub use crate::compat::in_target::*;
-pub use store::{DEFAULT, Store, StoredContext};
+pub(crate) use store::{DEFAULT, KnownManagers, Store, StoredContext};
 
 /// The default manager port.
 const PORT: u16 = 2377;
 
 /// The flags and environment variables that select the target.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TargetOptions {
+pub(crate) struct TargetOptions {
     /// `--context`.
     pub context: Option<String>,
     /// `--host`, or `SKEP_HOST`.
@@ -39,7 +37,7 @@ pub struct TargetOptions {
 
 /// Where commands are sent.
 #[derive(Clone, Debug)]
-pub enum Target {
+pub(crate) enum Target {
     /// The local daemon on this socket.
     Socket(PathBuf),
     /// Any of these remote managers that responds, using this token.
@@ -48,7 +46,7 @@ pub enum Target {
 
 impl TargetOptions {
     /// Combines the flags with the environment variables.
-    pub fn of(context: Option<String>, host: Option<String>) -> Self {
+    pub(crate) fn of(context: Option<String>, host: Option<String>) -> Self {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         Self {
             context,
@@ -62,7 +60,7 @@ impl TargetOptions {
     ///
     /// # Errors
     /// Fails if the context files cannot be read.
-    pub fn context(&self) -> anyhow::Result<Option<String>> {
+    pub(crate) fn context(&self) -> anyhow::Result<Option<String>> {
         match (&self.context, &self.host, &self.usual) {
             (Some(name), _, _) => Ok(Some(name.clone())),
             (None, Some(_), _) => Ok(None),
@@ -75,7 +73,7 @@ impl TargetOptions {
         }
     }
 
-    /// Returns the node that is reached over SSH, if one is selected. [`Target`] is released and cannot hold it.
+    /// Returns the node that is reached over SSH, if one is selected.
     pub(crate) fn ssh(&self) -> anyhow::Result<Option<ssh::Destination>> {
         let host = match self.context()? {
             Some(name) if name == DEFAULT => None,
@@ -103,7 +101,7 @@ impl TargetOptions {
     ///
     /// # Errors
     /// Fails if the context, host or token is unusable.
-    pub fn reach(&self) -> anyhow::Result<Target> {
+    pub(crate) fn reach(&self) -> anyhow::Result<Target> {
         match self.context()? {
             Some(name) if name == DEFAULT => Ok(Target::Socket(socket_of(DEFAULT_HOST)?)),
             Some(name) => {
@@ -143,7 +141,7 @@ impl TargetOptions {
 ///
 /// # Errors
 /// Fails with the part that is not an address.
-pub fn addresses(text: &str) -> anyhow::Result<Vec<String>> {
+pub(crate) fn addresses(text: &str) -> anyhow::Result<Vec<String>> {
     let wrong = |part: &str| {
         anyhow::anyhow!(
             "--host \"{text}\": \"{part}\" is not a valid address; expected tcp://HOST[:PORT], with more addresses \

@@ -341,7 +341,10 @@ pub(crate) fn failure(output: &Output) -> anyhow::Error {
     match output.status.code() {
         Some(255) => anyhow::anyhow!("SSH failed: {text}"),
         Some(code) if code == i32::from(crate::USAGE_ERROR) => {
-            anyhow::anyhow!("that skep binary is too old to be used over SSH, which needs 0.2.0")
+            anyhow::anyhow!(
+                "that skep binary is too old to be used over SSH, which needs {}",
+                skep_proto::level::MINIMUM_VERSION
+            )
         }
         Some(code) if code == i32::from(NEEDS_PASSWORD) => NeedsPassword(text.to_owned()).into(),
         _ if text.is_empty() => anyhow::anyhow!("the remote command ended with {}", output.status),

@@ -6,6 +6,7 @@ use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use serde::{Deserialize, Serialize};
@@ -13,18 +14,17 @@ use skep_proto::channel::AccessToken;
 use skep_proto::limits::{INPUT_FILE, INPUT_LINE};
 use skep_proto::validate;
 
-use super::failover::KnownManagers;
 use crate::output;
 use skep_fs::input;
 
 /// Name of the context for the local daemon.
-pub const DEFAULT: &str = "default";
+pub(crate) const DEFAULT: &str = "default";
 /// The file that names the current context.
 const CURRENT: &str = "current-context";
 
 /// A context.
 #[derive(Clone, Debug)]
-pub struct StoredContext {
+pub(crate) struct StoredContext {
     /// Context name.
     pub name: String,
     /// Human-readable description.
@@ -56,14 +56,34 @@ impl ContextFile {
 }
 
 /// The current user's contexts.
-pub struct Store(PathBuf);
+pub(crate) struct Store(PathBuf);
+
+/// How long a context trusts what it has learnt. Learning costs a command two more requests.
+const REFRESH_AFTER: Duration = Duration::from_secs(300);
+
+/// What an SSH context has learnt of its cluster.
+#[derive(Serialize, Deserialize, Default, PartialEq, Eq)]
+pub(crate) struct KnownManagers {
+    /// A machine that has since joined another cluster must not get this one's commands.
+    pub(crate) cluster: String,
+    /// Their SSH destinations, other than the context's host.
+    pub(crate) destinations: Vec<String>,
+    /// When this was learnt, in seconds since 1970.
+    pub(crate) time: i64,
+}
+
+impl KnownManagers {
+    pub(crate) fn is_stale(&self, now: i64) -> bool {
+        now.abs_diff(self.time) >= REFRESH_AFTER.as_secs()
+    }
+}
 
 impl Store {
     /// Opens the store in `$XDG_CONFIG_HOME/skep`, by default `~/.config/skep`.
     ///
     /// # Errors
     /// Fails if neither `XDG_CONFIG_HOME` nor `HOME` is set.
-    pub fn open() -> anyhow::Result<Self> {
+    pub(crate) fn open() -> anyhow::Result<Self> {
         let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
         let base = match variable("XDG_CONFIG_HOME") {
             Some(base) => PathBuf::from(base),
@@ -78,7 +98,7 @@ impl Store {
     }
 
     /// Opens the store in `directory`.
-    pub fn at(directory: &Path) -> Self {
+    pub(crate) fn at(directory: &Path) -> Self {
         Self(directory.to_owned())
     }
 
@@ -90,7 +110,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn current(&self) -> anyhow::Result<String> {
+    pub(crate) fn current(&self) -> anyhow::Result<String> {
         let path = self.0.join(CURRENT);
         match input::text_file(&path, INPUT_FILE) {
             Ok(name) if name.trim().is_empty() => Ok(DEFAULT.to_owned()),
@@ -104,7 +124,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the context does not exist.
-    pub fn turn_to(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn turn_to(&self, name: &str) -> anyhow::Result<()> {
         if name != DEFAULT {
             self.usable(name)?;
         }
@@ -115,7 +135,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the directory cannot be read.
-    pub fn names(&self) -> anyhow::Result<Vec<String>> {
+    pub(crate) fn names(&self) -> anyhow::Result<Vec<String>> {
         let path = self.0.join("contexts");
         let cannot = || format!("cannot read {}", path.display());
         let entries = match fs::read_dir(&path) {
@@ -135,7 +155,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if it does not exist or its files cannot be read.
-    pub fn read(&self, name: &str) -> anyhow::Result<StoredContext> {
+    pub(crate) fn read(&self, name: &str) -> anyhow::Result<StoredContext> {
         let file = self.describe(name)?;
         Ok(StoredContext {
             name: name.to_owned(),
@@ -179,7 +199,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if the name is taken or the files cannot be written.
-    pub fn create(&self, kept: &StoredContext) -> anyhow::Result<()> {
+    pub(crate) fn create(&self, kept: &StoredContext) -> anyhow::Result<()> {
         self.add(&kept.name, &kept.description, &kept.host, Some(&kept.token))
     }
 
@@ -259,7 +279,7 @@ impl Store {
     ///
     /// # Errors
     /// Fails if it does not exist or cannot be removed.
-    pub fn remove(&self, name: &str) -> anyhow::Result<()> {
+    pub(crate) fn remove(&self, name: &str) -> anyhow::Result<()> {
         checked(name)?;
         let directory = self.directory(name);
         match fs::remove_dir_all(&directory) {

@@ -6,15 +6,13 @@ mod file;
 use skep_image::registry::Reference;
 use skep_proto::image::RegistryAuth;
 
-#[doc(hidden)]
-pub use crate::compat::in_login::*;
 pub(crate) use file::{Logins, registry};
 
 /// Returns the credentials for an image's registry, if any.
 ///
 /// # Errors
 /// Fails if the image name is invalid, or the file or helper cannot be read.
-pub fn of_image(image: &str) -> anyhow::Result<Option<RegistryAuth>> {
+pub(crate) fn of_image(image: &str) -> anyhow::Result<Option<RegistryAuth>> {
     let reference = Reference::parse(image)?;
     Logins::open()?.get(&reference.registry)
 }

@@ -28,4 +28,7 @@ pub struct CheckArgs {
     /// `table`, `json`, or a template such as `{{.Check}}`.
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub format: Format,
+    /// Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change.
+    #[arg(long, conflicts_with = "format")]
+    pub fix: bool,
 }

@@ -9,10 +9,10 @@ use crate::args::objects::ListArgs;
 pub struct LabArgs {
     /// Lab name [default: `lab`, or the only lab].
     #[arg(long, global = true, value_name = "NAME")]
-    name: Option<String>,
+    pub name: Option<String>,
     /// The subcommand.
     #[command(subcommand)]
-    command: LabCommand,
+    pub command: LabCommand,
 }
 
 /// Subcommands of `skep lab`.
@@ -87,9 +87,4 @@ pub struct UpArgs {
     /// Give each node a disk of its own, for `lab hang-disk`.
     #[arg(long)]
     pub disks: bool,
-}
-
-/// Returns the lab's name and the subcommand. They are no part of the released type.
-pub fn parts(args: LabArgs) -> (Option<String>, LabCommand) {
-    (args.name, args.command)
 }

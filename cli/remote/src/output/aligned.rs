@@ -6,7 +6,7 @@ const MIN_WIDTH: usize = 10;
 const PADDING: usize = 3;
 
 /// Splits `lines` at tabs and pads each column to a common width. The last cell of a line is not padded.
-pub fn aligned(lines: &[String]) -> String {
+pub(crate) fn aligned(lines: &[String]) -> String {
     let cells: Vec<Vec<&str>> = lines
         .iter()
         .map(|line| line.split('\t').collect())

@@ -5,14 +5,14 @@
 use std::borrow::Cow;
 
 /// Escapes text that may have several lines: line ends and tabs stay.
-pub fn lines(text: &str) -> Cow<'_, str> {
+pub(crate) fn lines(text: &str) -> Cow<'_, str> {
     escaped(text, |c, next| {
         matches!((c, next), ('\n' | '\t', _) | ('\r', Some('\n')))
     })
 }
 
 /// Escapes text that has to stay on one line, such as a cell or an event.
-pub fn inline(text: &str) -> Cow<'_, str> {
+pub(crate) fn inline(text: &str) -> Cow<'_, str> {
     escaped(text, |_, _| false)
 }
 

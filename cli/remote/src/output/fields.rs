@@ -9,7 +9,7 @@ use super::layout::{ListLayout, Width};
 
 /// Converts a heading or key to a field name: `DESIRED STATE` and `desired_state` become `DesiredState`; `ID` is
 /// unchanged.
-pub fn name(heading: &str) -> String {
+pub(crate) fn name(heading: &str) -> String {
     let words = heading
         .split([' ', '_', '-'])
         .filter(|word| !word.is_empty());
@@ -40,7 +40,7 @@ fn own<T: Serialize>(object: &T) -> serde_json::Result<Map<String, Value>> {
 }
 
 /// Returns the fields of a list's `row`: its columns, plus the row's own keys that no column overrides.
-pub fn of<T: Serialize + 'static>(
+pub(crate) fn of<T: Serialize + 'static>(
     row: &T,
     layout: &ListLayout<T>,
     width: Width,
@@ -62,14 +62,14 @@ pub fn of<T: Serialize + 'static>(
 }
 
 /// Returns the fields that are known for an empty list.
-pub fn without_row<T: 'static>(layout: &ListLayout<T>) -> Value {
+pub(crate) fn without_row<T: 'static>(layout: &ListLayout<T>) -> Value {
     let fields = layout.all();
     let fields = fields.map(|(heading, _)| (name(heading), Value::Null));
     Value::Object(fields.collect())
 }
 
 /// Returns an object's own keys unchanged, plus those of its Docker structure, if any.
-pub fn beside<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
+pub(crate) fn beside<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
     let mut both = serde_json::to_value(object)?;
     if let (Value::Object(own), Value::Object(docker)) = (&mut both, docker) {
         own.extend(docker.clone());
@@ -79,7 +79,7 @@ pub fn beside<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Va
 
 /// Returns an object's Docker structure, plus its own keys as fields where Docker has none of that name. Without a
 /// Docker structure, returns only its own keys.
-pub fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
+pub(crate) fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Value> {
     let mut fields = own(object)?;
     if let Value::Object(docker) = docker {
         fields.extend(docker.clone());
@@ -88,7 +88,7 @@ pub fn with<T: Serialize>(docker: &Value, object: &T) -> serde_json::Result<Valu
 }
 
 /// Returns each field's heading, for a table's header row.
-pub fn headings<T: 'static>(fields: &Value, layout: &ListLayout<T>) -> Value {
+pub(crate) fn headings<T: 'static>(fields: &Value, layout: &ListLayout<T>) -> Value {
     let Value::Object(fields) = fields else {
         return Value::Null;
     };

@@ -70,13 +70,13 @@ const SHORT_DIGEST: usize = 12;
 const SUBSTRING_NAME_FIELDS: [&str; 2] = ["mounts", "scope"];
 
 /// Filters of one list: values by key.
-pub type Filters = BTreeMap<String, Vec<String>>;
+pub(crate) type Filters = BTreeMap<String, Vec<String>>;
 
 /// Parses `KEY=VALUE` options.
 ///
 /// # Errors
 /// Fails if an option does not have that form.
-pub fn read(texts: &[String]) -> anyhow::Result<Filters> {
+pub(crate) fn read(texts: &[String]) -> anyhow::Result<Filters> {
     let mut filters = Filters::new();
     for text in texts {
         let Some((key, value)) = text.split_once('=').filter(|(key, _)| !key.is_empty()) else {
@@ -94,7 +94,10 @@ pub fn read(texts: &[String]) -> anyhow::Result<Filters> {
 ///
 /// # Errors
 /// Fails if a key is not supported for these rows, listing the supported keys.
-pub fn pass<'a, T: Serialize>(rows: &'a [T], texts: &[String]) -> anyhow::Result<Vec<&'a T>> {
+pub(crate) fn pass<'a, T: Serialize>(
+    rows: &'a [T],
+    texts: &[String],
+) -> anyhow::Result<Vec<&'a T>> {
     let filters = read(texts)?;
     // Without a row, the keys that this list supports are unknown.
     let unknown = |key: &&String| KEYS.iter().all(|(name, ..)| name != key);

@@ -4,8 +4,6 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use crate::compat::in_output_hangup::*;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 /// Interval between checks.
@@ -14,7 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Waits until the reader of the standard output is gone, as with `| head`.
 ///
 /// A failed write would show this too, but there may be nothing to write for days.
-pub async fn stdout_closed() {
+pub(crate) async fn stdout_closed() {
     while !is_closed(&io::stdout()) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }

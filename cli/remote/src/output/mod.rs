@@ -1,18 +1,18 @@
 //! Output formatting: tables for people, JSON and templates for programs. Contains no command logic.
 
-pub mod aligned;
-pub mod escape;
-pub mod fields;
-pub mod filter;
+pub(crate) mod aligned;
+pub(crate) mod escape;
+pub(crate) mod fields;
+pub(crate) mod filter;
 pub(crate) mod fit;
-pub mod format;
-pub mod hangup;
+pub(crate) mod format;
+pub(crate) mod hangup;
 mod layout;
 mod list_args;
-pub mod ports;
-pub mod progress;
+pub(crate) mod ports;
+pub(crate) mod progress;
 mod redact;
-pub mod size;
+pub(crate) mod size;
 mod write;
 
 use std::io::{self, IsTerminal};
@@ -23,15 +23,14 @@ use serde::Serialize;
 use serde_json::Value;
 use skep_proto::template::Template;
 
-#[doc(hidden)]
-pub use crate::compat::in_output::*;
 use fit::{Arrangement, Cells};
 pub use format::Format;
 pub(crate) use layout::terminal_size;
 pub use layout::{Column, ListLayout, Width};
 pub use list_args::ListArgs;
 use write::raw_line;
-pub use write::{ask, clear, error, line, notice};
+pub(crate) use write::{ask, clear};
+pub use write::{error, line, notice};
 
 /// Prints the rows that match the filters, in the requested format. `id` returns what `--quiet` prints.
 ///
@@ -62,7 +61,7 @@ pub fn list<T: Serialize + 'static>(
     Ok(())
 }
 
-/// Whether a list is shown to a person as a table. Only such a table may have other columns than the released ones.
+/// Whether a list is shown to a person as a table. Only such a table may have other columns than a pipe gets.
 pub(crate) fn is_terminal_table(args: &ListArgs) -> bool {
     args.format == Format::Table && io::stdout().is_terminal()
 }
@@ -92,7 +91,7 @@ fn texts<T: Serialize + 'static>(
 ///
 /// # Errors
 /// Same as [`list`].
-pub fn named<T: Serialize + 'static>(
+pub(crate) fn named<T: Serialize + 'static>(
     rows: &[T],
     layout: impl Into<ListLayout<T>>,
     name: fn(&T) -> &str,
@@ -141,7 +140,7 @@ fn escape_cells(value: &mut Value) {
 }
 
 /// Renders `rows` as a borderless table, as Docker does. For a terminal, it is made to fit.
-pub fn table<'a, T: 'a>(
+pub(crate) fn table<'a, T: 'a>(
     rows: impl IntoIterator<Item = &'a T>,
     columns: &[Column<T>],
     width: Width,
@@ -192,7 +191,7 @@ fn render(arrangement: &Arrangement, rows: usize, max: usize) -> String {
 ///
 /// # Errors
 /// Fails if the template is invalid or the write fails.
-pub fn objects<T: Serialize>(objects: &[T], format: Format) -> anyhow::Result<()> {
+pub(crate) fn objects<T: Serialize>(objects: &[T], format: Format) -> anyhow::Result<()> {
     let none = vec![Value::Null; objects.len()];
     inspected(objects, &none, format)
 }
@@ -202,7 +201,7 @@ pub fn objects<T: Serialize>(objects: &[T], format: Format) -> anyhow::Result<()
 ///
 /// # Errors
 /// Fails if the template is invalid or the write fails.
-pub fn inspected<T: Serialize>(
+pub(crate) fn inspected<T: Serialize>(
     objects: &[T],
     docker: &[Value],
     format: Format,

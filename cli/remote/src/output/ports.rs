@@ -31,7 +31,7 @@ impl<'a> Run<'a> {
 }
 
 /// Joins ports that are written as `*:8080->80/tcp`.
-pub fn joined(ports: &[String]) -> String {
+pub(crate) fn joined(ports: &[String]) -> String {
     let mut cells = Vec::new();
     let mut rest = ports.iter().map(|port| (port, Run::read(port))).peekable();
     while let Some((port, run)) = rest.next() {

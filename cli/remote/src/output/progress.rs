@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
-pub use skep_deploy::rollout::SlotProgress;
+pub(crate) use skep_deploy::rollout::SlotProgress;
 use skep_proto::unit::duration_text;
 
 /// With more slots than this, only the overall progress is shown, as in Docker.
@@ -13,7 +13,7 @@ const MAX_BARS: usize = 20;
 const STEPS: u64 = 8;
 
 /// A display of a service's progress.
-pub enum Progress {
+pub(crate) enum Progress {
     /// Shows nothing.
     Quiet,
     /// Redraws progress bars.
@@ -34,7 +34,7 @@ pub enum Progress {
 
 impl Progress {
     /// Uses bars if the standard error is a terminal, otherwise lines; shows nothing if `quiet`.
-    pub fn new(quiet: bool) -> Self {
+    pub(crate) fn new(quiet: bool) -> Self {
         if quiet {
             return Self::Quiet;
         }
@@ -46,14 +46,14 @@ impl Progress {
     }
 
     /// Prints one line per change.
-    pub fn lines() -> Self {
+    pub(crate) fn lines() -> Self {
         Self::Lines {
             last: String::new(),
         }
     }
 
     /// Uses bars, even if the standard error is not a terminal.
-    pub fn bars() -> Self {
+    pub(crate) fn bars() -> Self {
         let all = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let overall =
             all.add(ProgressBar::no_length().with_style(style("overall progress: {msg}")));
@@ -66,7 +66,7 @@ impl Progress {
 
     /// Shows that `running` of `wanted` tasks are running, and each slot's progress. During the stability check,
     /// `verifies` is how long they must stay running.
-    pub fn show(
+    pub(crate) fn show(
         &mut self,
         running: usize,
         wanted: usize,
@@ -111,7 +111,7 @@ impl Progress {
     }
 
     /// Prints the outcome and leaves the final state of the bars on screen.
-    pub fn finish(self, verdict: &str) {
+    pub(crate) fn finish(self, verdict: &str) {
         match self {
             Self::Quiet => {}
             Self::Lines { .. } => super::write::notice(verdict),
@@ -127,7 +127,7 @@ impl Progress {
 }
 
 /// Updates `bars`, which are drawn below `sum`, to one per slot, or none if there are too many slots.
-pub fn show_slots(
+pub(crate) fn show_slots(
     all: &MultiProgress,
     sum: &ProgressBar,
     bars: &mut Vec<ProgressBar>,

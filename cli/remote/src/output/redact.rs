@@ -5,7 +5,7 @@ const TOKENS: [&str; 3] = ["SKEP-1-", "SKEPT-1-", "SKEPKEY-1-"];
 const HIDDEN: &str = "***";
 
 /// `text` without the secret part of tokens, and without the password of `USER:PASSWORD@HOST`.
-pub fn redact(text: &str) -> String {
+pub(crate) fn redact(text: &str) -> String {
     let words = text.split_inclusive([' ', '\n', '"', '\'', ',']);
     words
         .map(|word| without_token(&without_password(word)))

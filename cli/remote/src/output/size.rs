@@ -1,12 +1,12 @@
 //! Formats byte counts as Docker does.
 
 /// Formats with binary units, such as `12.5MiB`.
-pub fn binary(bytes: u64) -> String {
+pub(crate) fn binary(bytes: u64) -> String {
     scaled(bytes, 1024.0, &["B", "KiB", "MiB", "GiB", "TiB"])
 }
 
 /// Formats with decimal units, such as `12.5MB`.
-pub fn decimal(bytes: u64) -> String {
+pub(crate) fn decimal(bytes: u64) -> String {
     scaled(bytes, 1000.0, &["B", "kB", "MB", "GB", "TB"])
 }
 

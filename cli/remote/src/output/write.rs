@@ -28,7 +28,7 @@ pub(super) fn raw_line(text: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// Fails if the write fails.
-pub fn clear() -> io::Result<()> {
+pub(crate) fn clear() -> io::Result<()> {
     io::stdout().lock().write_all(b"\x1b[2J\x1b[H")
 }
 
@@ -42,7 +42,7 @@ pub fn notice(text: &str) {
 ///
 /// # Errors
 /// Fails if the write fails.
-pub fn ask(prompt: &str) -> io::Result<()> {
+pub(crate) fn ask(prompt: &str) -> io::Result<()> {
     let mut err = io::stderr().lock();
     err.write_all(escape::lines(prompt).as_bytes())?;
     err.flush()

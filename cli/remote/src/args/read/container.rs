@@ -2,9 +2,7 @@
 
 use std::net::IpAddr;
 
-#[doc(hidden)]
-pub use crate::compat::in_args_read_container::*;
-use skep_proto::spec::{Device, Seccomp, Ulimit};
+use skep_proto::spec::{Device, Ulimit};
 use skep_proto::validate;
 
 /// A command split into words.
@@ -24,17 +22,6 @@ pub fn stop_signal(text: &str) -> Result<StopSignal, String> {
         "" => Ok(StopSignal(None)),
         text => super::signal(text).map(|signal| StopSignal(Some(signal))),
     }
-}
-
-/// A value of `--security-opt`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Security {
-    /// Whether processes are prevented from gaining privileges.
-    NoNewPrivileges(bool),
-    /// The seccomp profile.
-    Seccomp(Seccomp),
-    /// No SELinux label, which no container has, or an AppArmor option, which is stored as a container label.
-    Unlabelled,
 }
 
 /// Splits a command as a shell does: quotes and backslashes preserve spaces. Nothing is expanded.
@@ -156,29 +143,6 @@ pub fn capability(text: &str) -> Result<String, String> {
                 validate::CAPABILITIES.join(", ")
             )
         })
-}
-
-/// Parses a value of `--security-opt`.
-///
-/// # Errors
-/// Fails with the accepted values.
-pub fn security(text: &str) -> Result<Security, String> {
-    let (name, value) = text.split_once(['=', ':']).unwrap_or((text, "true"));
-    match (name, value) {
-        ("no-new-privileges", "true") => Ok(Security::NoNewPrivileges(true)),
-        ("no-new-privileges", "false") => Ok(Security::NoNewPrivileges(false)),
-        ("seccomp", "unconfined") => Ok(Security::Seccomp(Seccomp::Unconfined)),
-        ("seccomp", "builtin") => Ok(Security::Seccomp(Seccomp::Docker)),
-        ("apparmor", "unconfined") | ("label", "disable") => Ok(Security::Unlabelled),
-        ("seccomp", _) => Err(
-            "unsupported seccomp profile; expected seccomp=builtin (Docker's profile, the default) or \
-             seccomp=unconfined"
-                .into(),
-        ),
-        _ => Err(format!(
-            "\"{text}\" is neither no-new-privileges nor seccomp=unconfined"
-        )),
-    }
 }
 
 /// Parses `PATH[:CONTAINER-PATH[:rwm]]`; the container path defaults to the host path.

@@ -77,31 +77,9 @@ fn devices_parse_paths_and_permissions() {
 }
 
 #[test]
-fn security_options_and_capabilities_are_validated() {
+fn capabilities_are_validated() {
     assert_eq!(capability("cap_net_admin").as_deref(), Ok("NET_ADMIN"));
     assert!(capability("NET").unwrap_err().contains("NET_ADMIN"));
-    assert_eq!(
-        security("no-new-privileges"),
-        Ok(Security::NoNewPrivileges(true))
-    );
-    assert_eq!(
-        security("no-new-privileges:false"),
-        Ok(Security::NoNewPrivileges(false))
-    );
-    assert_eq!(
-        security("seccomp=unconfined"),
-        Ok(Security::Seccomp(Seccomp::Unconfined))
-    );
-    assert_eq!(
-        security("seccomp=builtin"),
-        Ok(Security::Seccomp(Seccomp::Docker))
-    );
-    assert!(
-        security("seccomp=/my.json")
-            .unwrap_err()
-            .contains("unconfined")
-    );
-    assert!(security("apparmor=x").is_err());
 }
 
 #[test]

@@ -2,8 +2,6 @@
 
 use skep_proto::option::secret_env;
 
-#[doc(hidden)]
-pub use crate::compat::in_args_read_file::*;
 /// The keys of `--secret` and `--config`, for error messages.
 const KEYS: &str = "source, target, uid, gid, mode, env";
 /// The default permission bits.

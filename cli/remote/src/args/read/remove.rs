@@ -6,7 +6,7 @@ use super::{container, file};
 
 /// Published ports to remove; what was not written matches anything.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Port {
+pub(crate) struct Port {
     target: u16,
     protocol: Protocol,
     published: Option<u16>,
@@ -15,7 +15,7 @@ pub struct Port {
 
 impl Port {
     /// Removes what it names from `ports`. A published number that no port has names one that a manager chose.
-    pub fn remove_from(&self, ports: &mut Vec<PortSpec>) {
+    pub(crate) fn remove_from(&self, ports: &mut Vec<PortSpec>) {
         let alike = |port: &PortSpec| {
             (port.target, port.protocol) == (self.target, self.protocol)
                 && self.mode.is_none_or(|mode| mode == port.mode)
@@ -29,13 +29,13 @@ impl Port {
 }
 
 /// A port, or a range of them.
-pub type Ports = Vec<Port>;
+pub(crate) type Ports = Vec<Port>;
 
 /// Reads `TARGET[/PROTOCOL]`, or any form of `--publish`.
 ///
 /// # Errors
 /// Says what is not understood.
-pub fn ports(text: &str) -> Result<Ports, String> {
+pub(crate) fn ports(text: &str) -> Result<Ports, String> {
     if let Ok((target, protocol)) = super::target_port(text) {
         return Ok(vec![Port {
             target,
@@ -60,7 +60,7 @@ pub fn ports(text: &str) -> Result<Ports, String> {
 ///
 /// # Errors
 /// When the name is empty.
-pub fn name(text: &str) -> Result<String, String> {
+pub(crate) fn name(text: &str) -> Result<String, String> {
     match text.split_once('=') {
         Some(("", _)) => Err(format!("\"{text}\" has no name before the =")),
         Some((name, _)) => Ok(name.to_owned()),
@@ -72,7 +72,7 @@ pub fn name(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Says what is not understood.
-pub fn network(text: &str) -> Result<String, String> {
+pub(crate) fn network(text: &str) -> Result<String, String> {
     super::network(text).map(|network| network.name)
 }
 
@@ -80,7 +80,7 @@ pub fn network(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Says what is not understood.
-pub fn mount(text: &str) -> Result<String, String> {
+pub(crate) fn mount(text: &str) -> Result<String, String> {
     match !text.starts_with('/') && text.contains('=') {
         true => super::mount::mount(text).map(|mount| mount.target),
         false => Ok(text.to_owned()),
@@ -91,7 +91,7 @@ pub fn mount(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Says what is not understood.
-pub fn device(text: &str) -> Result<String, String> {
+pub(crate) fn device(text: &str) -> Result<String, String> {
     match text.contains(':') {
         true => container::device(text).map(|device| device.target),
         false => Ok(text.to_owned()),
@@ -102,6 +102,6 @@ pub fn device(text: &str) -> Result<String, String> {
 ///
 /// # Errors
 /// Says what is not understood.
-pub fn stored(text: &str) -> Result<String, String> {
+pub(crate) fn stored(text: &str) -> Result<String, String> {
     file::file_options(text).map(|_| text.to_owned())
 }

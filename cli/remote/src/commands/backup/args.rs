@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 
 use crate::args::objects::ListArgs;
 use crate::args::read;
-use crate::commands::swarm::listen_args::AddressArgs;
+use skep_machine::listen_addr::AddressArgs;
 
 /// Subcommands of `skep backup`.
 #[derive(Subcommand, Debug)]

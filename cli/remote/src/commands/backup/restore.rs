@@ -13,11 +13,11 @@ use skep_proto::node::Node;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::{self, RestorePhase};
-use skep_proto::{backup, limits, wire};
+use skep_proto::{backup, limits};
 
 use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
-use super::{POLL_INTERVAL, require_proofs, short, warn};
-use crate::commands::client::Client;
+use super::{POLL_INTERVAL, short};
+use crate::commands::client::{Client, show_warnings};
 use crate::commands::{node_lookup, rows, swarm};
 use crate::output;
 
@@ -56,9 +56,6 @@ impl Plan {
         args: TargetArgs,
         command: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
-        if args.from.is_some() {
-            require_proofs(client).await?;
-        }
         let mut request = wire::StartRestoreRequest {
             // It is also the ID of the restore.
             request: request_id(),
@@ -70,9 +67,8 @@ impl Plan {
             drill: command.is_some(),
             command: command.unwrap_or_default(),
             start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
-            ..Default::default()
         };
-        let planned = client.api().call(rpc::START_RESTORE, &request).await?;
+        let planned = client.call(rpc::START_RESTORE, &request).await?;
         let entry = planned.backup.context("the manager named no backup")?;
         let sources = entry
             .sources
@@ -95,7 +91,7 @@ impl Plan {
             planned.node
         ))?;
 
-        warn(&planned.warnings);
+        show_warnings(&planned.warnings);
         for source in &planned.missing {
             output::notice(&format!(
                 "Warning: the backup does not have {source}, which {} writes to; it is not restored",
@@ -134,7 +130,7 @@ impl Plan {
     }
 
     async fn start(&self, client: &Client) -> anyhow::Result<()> {
-        client.api().call(rpc::START_RESTORE, &self.request).await?;
+        client.call(rpc::START_RESTORE, &self.request).await?;
         Ok(())
     }
 
@@ -143,11 +139,10 @@ impl Plan {
         let (service, node) = (&self.request.service, &self.node);
         let message = wire::GetRestoreRequest {
             id: self.request.request.clone(),
-            ..Default::default()
         };
         let mut shown = String::new();
         loop {
-            let status = client.api().call(rpc::GET_RESTORE, &message).await?;
+            let status = client.call(rpc::GET_RESTORE, &message).await?;
             let is_stuck = status.node_down || !status.obstacle.is_empty();
             let activity = match status.phase() {
                 RestorePhase::Ended => return Ok(status),
@@ -197,11 +192,8 @@ impl Plan {
 pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Result<ExitCode> {
     let service = args.target.service.clone();
     if args.cancel {
-        let message = wire::CancelRestoreRequest {
-            service,
-            ..Default::default()
-        };
-        client.api().call(rpc::CANCEL_RESTORE, &message).await?;
+        let message = wire::CancelRestoreRequest { service };
+        client.call(rpc::CANCEL_RESTORE, &message).await?;
         output::line(&message.service)?;
         return Ok(ExitCode::SUCCESS);
     }
@@ -301,11 +293,9 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
             cacert: text(args.cacert.as_deref())?,
             memory_bytes: backup::DEFAULT_MEMORY_BYTES,
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
-            ..Default::default()
         }),
-        ..Default::default()
     };
-    let response = client.api().call(rpc::READ_CLUSTER_STATE, &message).await?;
+    let response = client.call(rpc::READ_CLUSTER_STATE, &message).await?;
 
     let entry = response.backup.context("the daemon named no backup")?;
     let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
@@ -313,7 +303,7 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
         "{}.",
         describe(&entry, now_ms.saturating_sub(entry.time_ms))
     ))?;
-    warn(&response.warnings);
+    show_warnings(&response.warnings);
     let code =
         swarm::backup::restore_bytes(client, &args.addresses, response.cluster_state).await?;
     let adopted = adopt(client, message.repository.unwrap_or_default()).await;
@@ -335,13 +325,7 @@ async fn adopt(client: &Client, repository: wire::BackupRepository) -> anyhow::R
         adopt: Some(repository),
         ..Default::default()
     };
-    let response = client.api().call(rpc::CONFIGURE_BACKUPS, &message).await?;
-    ensure!(
-        response
-            .settings
-            .is_some_and(|settings| settings.repository() == location),
-        "the daemon runs an older release"
-    );
+    client.call(rpc::CONFIGURE_BACKUPS, &message).await?;
     output::line(&format!(
         "\nRestores and new backups use {location}, with the credentials that you gave."
     ))?;
@@ -352,7 +336,7 @@ async fn adopt(client: &Client, repository: wire::BackupRepository) -> anyhow::R
 async fn name_former_nodes(client: &Client) -> anyhow::Result<()> {
     let own = node_lookup::reference(client, "self").await?;
     output::line("\nTo remove the former nodes that are lost for good:\n")?;
-    for entry in client.api().query(rpc::LIST_NODES).await?.nodes {
+    for entry in client.query(rpc::LIST_NODES).await?.nodes {
         let node: Node = wire::message(entry.node, "node")?;
         if node.id.to_string() != own {
             output::line(&format!(

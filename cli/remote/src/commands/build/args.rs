@@ -8,27 +8,20 @@ use skep_proto::spec::Ulimit;
 
 use crate::args::objects::PruneOptions;
 use crate::args::read;
-pub use crate::compat::grammar::BuilderCommand;
 
 /// Subcommands of `skep builder`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum BuilderSubcommand {
+pub(crate) enum BuilderCommand {
     /// Build an image from a Dockerfile.
     Build(Box<BuildArgs>),
     /// Remove build cache from this node.
-    Prune {
-        #[command(flatten)]
-        args: PruneArgs,
-        /// Keep the most recently used cache up to this size, such as 10GB.
-        #[arg(long, alias = "reserved-space", value_name = "BYTES", value_parser = skep_proto::unit::bytes)]
-        keep_storage: Option<u64>,
-    },
+    Prune(PruneArgs),
 }
 
 /// Arguments of `skep build`.
 #[derive(Args, Debug, Default)]
 #[command(after_help = "Example:\n  skep build -t shop/web:1 --build-arg VERSION=1 .")]
-pub struct BuildArgs {
+pub(crate) struct BuildArgs {
     /// Directory or Git URL with the build context; `-` reads a tar archive or a Dockerfile from standard input.
     #[arg(value_name = "PATH")]
     pub context: PathBuf,
@@ -99,7 +92,7 @@ pub struct BuildArgs {
 
 /// The limits of each `RUN` step.
 #[derive(Args, Debug, Default)]
-pub struct LimitArgs {
+pub(crate) struct LimitArgs {
     /// Memory limit of RUN steps.
     #[arg(long, short, value_name = "BYTES", value_parser = read::bytes)]
     pub memory: Option<u64>,
@@ -138,7 +131,7 @@ fn swap(text: &str) -> Result<i64, String> {
 
 /// How a build shows its progress.
 #[derive(ValueEnum, Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ProgressArg {
+pub(crate) enum ProgressArg {
     /// As tty on a terminal, otherwise plain.
     #[default]
     Auto,
@@ -153,7 +146,7 @@ pub enum ProgressArg {
 
 /// A build secret, and where to read it. With neither source, the ID names a variable or else a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct SecretArg {
+pub(crate) struct SecretArg {
     /// Its ID in the Dockerfile.
     pub id: String,
     /// The file that has it.
@@ -164,13 +157,16 @@ pub struct SecretArg {
 
 /// Arguments of `skep builder prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Also forget the steps of existing images, which take no space of their own.
     #[arg(long, short)]
     pub all: bool,
     /// Filter and confirmation.
     #[command(flatten)]
     pub prune: PruneOptions,
+    /// Keep the most recently used cache up to this size, such as 10GB.
+    #[arg(long, alias = "reserved-space", value_name = "BYTES", value_parser = skep_proto::unit::bytes)]
+    pub keep_storage: Option<u64>,
 }
 
 fn secret(text: &str) -> Result<SecretArg, String> {

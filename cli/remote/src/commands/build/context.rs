@@ -20,7 +20,7 @@ const CHUNK: usize = 256 << 10;
 const EMPTY_ARCHIVE: [u8; 1024] = [0; 1024];
 
 /// The inputs of a build.
-pub struct Inputs {
+pub(crate) struct Inputs {
     /// The name of the Dockerfile for errors, or its path in an archive.
     pub dockerfile: String,
     /// `None` if it is in an archive.
@@ -30,7 +30,7 @@ pub struct Inputs {
     pub checkout: Option<Checkout>,
 }
 
-pub enum Context {
+pub(crate) enum Context {
     Empty,
     Directory(PathBuf, Ignore),
     /// The standard input, of which these bytes were read already.
@@ -38,7 +38,7 @@ pub enum Context {
 }
 
 /// Reads what `PATH` and `--file` name.
-pub fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
+pub(crate) fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
     let stdin = Path::new("-");
     if path == stdin {
         if file == Some(stdin) {
@@ -100,7 +100,7 @@ fn read_ignore(files: &[PathBuf]) -> anyhow::Result<Ignore> {
 }
 
 /// Returns the inputs of an image that has only the files of a directory.
-pub fn of_files(path: &Path) -> anyhow::Result<Inputs> {
+pub(crate) fn of_files(path: &Path) -> anyhow::Result<Inputs> {
     anyhow::ensure!(
         path.is_dir(),
         "the build context {} is not a directory",
@@ -184,7 +184,7 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
 }
 
 /// Returns the messages of a build request, and a place for the error that ends them early.
-pub fn send(
+pub(crate) fn send(
     options: wire::BuildOptions,
     contexts: Vec<String>,
     node_platform: String,

@@ -1,6 +1,6 @@
 //! `skep build` and `skep builder prune`.
 
-pub mod args;
+pub(crate) mod args;
 pub(super) mod context;
 mod progress;
 
@@ -22,22 +22,16 @@ use skep_proto::wire::build_progress::Event;
 use crate::commands::client::Client;
 use crate::commands::image::args::PushArgs;
 use crate::commands::image::push;
-pub use crate::compat::commands::run_builder as run;
 use crate::login::Logins;
 use crate::output::{self, size::decimal};
-use args::{BuildArgs, BuilderSubcommand, LimitArgs, ProgressArg, PruneArgs, SecretArg};
+use args::{BuildArgs, BuilderCommand, LimitArgs, ProgressArg, PruneArgs, SecretArg};
 use progress::BuildProgress;
 
 /// Runs a `skep builder` command.
-pub(crate) async fn execute(
-    client: &Client,
-    command: BuilderSubcommand,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: BuilderCommand) -> anyhow::Result<ExitCode> {
     match command {
-        BuilderSubcommand::Build(args) => build(client, &args).await?,
-        BuilderSubcommand::Prune { args, keep_storage } => {
-            prune(client, &args, keep_storage.unwrap_or(0)).await?;
-        }
+        BuilderCommand::Build(args) => build(client, &args).await?,
+        BuilderCommand::Prune(args) => prune(client, &args).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -123,7 +117,7 @@ pub(super) async fn image(
         inputs.context,
     );
     let following = async {
-        let responses = client.api().exchange(rpc::BUILD_ANYWHERE, messages).await?;
+        let responses = client.exchange(rpc::BUILD_ANYWHERE, messages).await?;
         follow(responses, &mut progress).await
     };
     match following.await {
@@ -240,14 +234,14 @@ async fn logins(
     Ok(logins)
 }
 
-/// Runs `builder prune`, which leaves up to `keep` bytes of the most recently used cache.
-async fn prune(client: &Client, args: &PruneArgs, keep: u64) -> anyhow::Result<()> {
+/// Runs `builder prune`, which leaves up to `--keep-storage` bytes of the most recently used cache.
+async fn prune(client: &Client, args: &PruneArgs) -> anyhow::Result<()> {
     if !args.prune.confirms("build cache")? {
         return Ok(());
     }
     let mut before_ms = args.prune.filter;
-    if keep > 0 {
-        let stored = client.api().query(rpc::STORED).await?;
+    if let Some(keep) = args.keep_storage.filter(|bytes| *bytes > 0) {
+        let stored = client.query(rpc::STORED).await?;
         let cutoff = skep_docker::build_cache_cutoff_ms(stored.build_cache_entries, keep);
         before_ms = Some(before_ms.map_or(cutoff, |it| it.min(cutoff)));
     }
@@ -264,12 +258,7 @@ pub(super) async fn prune_now(
     before_ms: Option<u64>,
 ) -> anyhow::Result<u64> {
     let request = wire::PruneBuildsRequest { all, before_ms };
-    match client.api().call(rpc::PRUNE_BUILDS, &request).await {
-        Ok(response) => Ok(response.reclaimed),
-        // A daemon that cannot build has no cache.
-        Err(error) if error.code == Code::Unimplemented => Ok(0),
-        Err(error) => Err(error.into()),
-    }
+    Ok(client.call(rpc::PRUNE_BUILDS, &request).await?.reclaimed)
 }
 
 /// Returns the platform of the node that builds, which over SSH may differ from the client's.
@@ -277,6 +266,6 @@ pub(super) async fn node_platform(client: &Client) -> anyhow::Result<ImagePlatfo
     if client.ssh().is_none() {
         return Ok(ImagePlatform::default());
     }
-    let machine = client.api().query(rpc::DESCRIBE).await?;
+    let machine = client.query(rpc::DESCRIBE).await?;
     Ok(ImagePlatform::of_image(&machine.arch, ""))
 }

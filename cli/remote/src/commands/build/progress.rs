@@ -18,7 +18,7 @@ const LINES_KEPT: usize = 100;
 const LINE_CHARS: usize = 76;
 
 /// The progress display of a build.
-pub struct BuildProgress {
+pub(crate) struct BuildProgress {
     form: ProgressArg,
     bars: MultiProgress,
     running: BTreeMap<u32, Step>,
@@ -32,7 +32,7 @@ struct Step {
 }
 
 impl BuildProgress {
-    pub fn new(form: ProgressArg) -> Self {
+    pub(crate) fn new(form: ProgressArg) -> Self {
         Self {
             form: match (form, std::io::stderr().is_terminal()) {
                 (ProgressArg::Auto | ProgressArg::Tty, true) => ProgressArg::Tty,
@@ -45,13 +45,13 @@ impl BuildProgress {
     }
 
     /// Prints a line that stays, unless the display is quiet.
-    pub fn line(&self, text: &str) {
+    pub(crate) fn line(&self, text: &str) {
         if self.form != ProgressArg::Quiet {
             self.bars.suspend(|| output::notice(text));
         }
     }
 
-    pub fn started(&mut self, step: &wire::BuildStepStarted) {
+    pub(crate) fn started(&mut self, step: &wire::BuildStepStarted) {
         let position = format!("{} {}/{}", step.stage, step.number, step.total);
         let title = format!("[{}] {}", position.trim_start(), step.instruction);
         let bar = (self.form == ProgressArg::Tty).then(|| {
@@ -74,7 +74,7 @@ impl BuildProgress {
         self.running.insert(step.step, running);
     }
 
-    pub fn output(&mut self, output: &wire::BuildStepOutput) {
+    pub(crate) fn output(&mut self, output: &wire::BuildStepOutput) {
         let Some(step) = self.running.get_mut(&output.step) else {
             return;
         };
@@ -98,7 +98,7 @@ impl BuildProgress {
         }
     }
 
-    pub fn finished(&mut self, finished: &wire::BuildStepFinished) {
+    pub(crate) fn finished(&mut self, finished: &wire::BuildStepFinished) {
         let Some(step) = self.running.remove(&finished.step) else {
             return;
         };
@@ -120,7 +120,7 @@ impl BuildProgress {
     }
 
     /// Shows the output of the steps that did not finish, unless it was shown already.
-    pub fn failed(self) {
+    pub(crate) fn failed(self) {
         let bars = self.running.values().filter_map(|step| step.bar.as_ref());
         bars.for_each(ProgressBar::finish_and_clear);
         for step in self.running.values().filter(|step| !step.lines.is_empty()) {

@@ -11,9 +11,9 @@ use skep_proto::ids::ClusterId;
 use skep_proto::wire::{self, WireId};
 
 use super::{Client, Scope};
-use crate::endpoint::failover::{KnownManagers, alternatives, destination_of};
+use crate::endpoint::failover::{alternatives, destination_of};
 use crate::endpoint::ssh::{Admit, Destination, PROVISION, Ssh};
-use crate::endpoint::{Store, TargetOptions};
+use crate::endpoint::{KnownManagers, Store, TargetOptions};
 use crate::output;
 
 /// How long a machine and its daemon may each take to respond, if there is another to try.
@@ -49,7 +49,7 @@ pub(super) async fn connect(
     client.context = Some(name.clone());
 
     // A host in no cluster holds nothing of another one, and may be about to join or to be restored.
-    let actual = cluster_of(&client.api().query(rpc::STATUS).await?)?;
+    let actual = cluster_of(&client.query(rpc::STATUS).await?)?;
     if let Some(actual) = &actual {
         client.cluster.get_or_init(|| actual.clone());
     }
@@ -147,7 +147,7 @@ pub(crate) async fn first_manager(destinations: &[Destination], cluster: &str) -
 }
 
 async fn status(client: &Client) -> anyhow::Result<wire::StatusAnswer> {
-    let status = tokio::time::timeout(RESPONSE_TIMEOUT, client.api().query(rpc::STATUS)).await;
+    let status = tokio::time::timeout(RESPONSE_TIMEOUT, client.query(rpc::STATUS)).await;
     let status = status.ok().context("its daemon does not respond")?;
     Ok(status?)
 }

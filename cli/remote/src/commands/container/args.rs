@@ -4,32 +4,29 @@ use clap::{Args, Subcommand};
 
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::{Format, read};
-pub use crate::commands::logs::args::LogDriverArgs;
-use crate::commands::standalone::args::{PruneArgs, StandaloneSubcommand};
-use crate::commands::{exec, logs};
-pub use crate::compat::grammar::ContainerCommand;
-#[doc(hidden)]
-pub use crate::compat::in_commands_container_args::*;
+use crate::commands::exec::args::ExecArgs;
+use crate::commands::logs::args::LogsArgs;
+use crate::commands::standalone::args::{PruneArgs, StandaloneCommand};
 
 /// Subcommands of `skep container`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum ContainerSubcommand {
+pub(crate) enum ContainerCommand {
     /// The commands that only standalone containers have.
     #[command(flatten)]
-    Standalone(StandaloneSubcommand),
+    Standalone(StandaloneCommand),
     /// Remove the standalone containers that do not run.
     Prune(PruneArgs),
     /// List the containers on this node.
     #[command(visible_alias = "ps", alias = "list")]
-    Ls(LsOptions),
+    Ls(ContainerLsArgs),
     /// Display detailed information on containers.
     Inspect(InspectArgs),
     /// Show the logs of containers.
-    Logs(logs::args::LogsArgs),
+    Logs(LogsArgs),
     /// Run a command in a container.
-    Exec(exec::args::ExecArgs),
+    Exec(ExecArgs),
     /// Stream the resource usage of containers.
-    Stats(StatsOptions),
+    Stats(StatsArgs),
     /// Show the processes of a container.
     Top(TopArgs),
     /// Send a signal to the main process of containers.
@@ -66,29 +63,9 @@ pub(crate) struct PauseArgs {
     pub(crate) containers: Vec<String>,
 }
 
-/// All arguments of `skep container ls`.
-#[derive(Args, Debug)]
-pub(crate) struct LsOptions {
-    #[command(flatten)]
-    pub(crate) args: ContainerLsArgs,
-    /// Show the size of each container's own files and log.
-    #[arg(long, short)]
-    pub(crate) size: bool,
-}
-
-/// All arguments of `skep container stats`.
-#[derive(Args, Debug)]
-pub(crate) struct StatsOptions {
-    #[command(flatten)]
-    pub(crate) args: StatsArgs,
-    /// Also show containers that are not running.
-    #[arg(long, short)]
-    pub(crate) all: bool,
-}
-
 /// Arguments of `skep container ls`.
 #[derive(Args, Debug)]
-pub struct ContainerLsArgs {
+pub(crate) struct ContainerLsArgs {
     /// Also show containers that are not running.
     #[arg(long, short)]
     pub all: bool,
@@ -101,11 +78,14 @@ pub struct ContainerLsArgs {
     /// Output options.
     #[command(flatten)]
     pub list: ListArgs,
+    /// Show the size of each container's own files and log.
+    #[arg(long, short)]
+    pub size: bool,
 }
 
 /// Arguments of `skep container stats`.
 #[derive(Args, Debug)]
-pub struct StatsArgs {
+pub(crate) struct StatsArgs {
     /// IDs, ID prefixes or names [default: all running containers].
     pub containers: Vec<String>,
     /// Print one sample and exit.
@@ -117,4 +97,7 @@ pub struct StatsArgs {
     /// Do not truncate IDs.
     #[arg(long)]
     pub no_trunc: bool,
+    /// Also show containers that are not running.
+    #[arg(long, short)]
+    pub all: bool,
 }

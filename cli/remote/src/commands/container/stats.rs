@@ -102,7 +102,7 @@ const FIELDS: &[Column<StatsRow>] = &[
 
 /// Adds a row of zeros for each container that has none.
 async fn add_stopped(client: &Client, rows: &mut Vec<StatsRow>) -> anyhow::Result<()> {
-    let mut stopped = client.api().query(rpc::LIST_CONTAINERS).await?.containers;
+    let mut stopped = client.query(rpc::LIST_CONTAINERS).await?.containers;
     let running = BTreeSet::from_iter(rows.iter().map(|row| &row.id));
     stopped.retain(|it| !running.contains(&it.id));
     rows.extend(stopped.into_iter().map(|it| StatsRow {
@@ -113,14 +113,14 @@ async fn add_stopped(client: &Client, rows: &mut Vec<StatsRow>) -> anyhow::Resul
     Ok(())
 }
 
-/// Prints the resource usage of containers until they exit, or once. Unless some are named, `all` adds the stopped ones.
-pub async fn run(client: &Client, args: StatsArgs, all: bool) -> anyhow::Result<ExitCode> {
-    let all = all && args.containers.is_empty();
+/// Prints the resource usage of containers until they exit, or once. Unless some are named, `--all` adds the stopped ones.
+pub(crate) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<ExitCode> {
+    let all = args.all && args.containers.is_empty();
     let request = wire::ContainerStatsRequest {
         references: args.containers,
         once: args.no_stream,
     };
-    let mut answers = client.api().stream(rpc::STATS, &request).await?;
+    let mut answers = client.stream(rpc::STATS, &request).await?;
     let form = ListArgs {
         format: args.format,
         filter: Vec::new(),

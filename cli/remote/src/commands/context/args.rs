@@ -6,15 +6,14 @@ use clap::{Args, Subcommand};
 
 use crate::args::Format;
 use crate::args::objects::ListArgs;
-pub use crate::compat::grammar::{ContextCommand, ContextCreateArgs as CreateArgs};
 
 /// Subcommands of `skep context`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum ContextSubcommand {
+pub(crate) enum ContextCommand {
     /// Create a context: a node over SSH, or a remote cluster and its access token.
-    Create(CreateOptions),
+    Create(CreateArgs),
     /// Change the host, the token or the description of a context.
-    Update(UpdateOptions),
+    Update(UpdateArgs),
     /// List contexts; the current one is marked.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -30,7 +29,7 @@ pub(crate) enum ContextSubcommand {
 
 /// Arguments of `skep context create`.
 #[derive(Args, Debug)]
-pub(crate) struct CreateOptions {
+pub(crate) struct CreateArgs {
     /// Context name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
@@ -52,7 +51,7 @@ pub(crate) struct CreateOptions {
 
 /// Arguments of `skep context update`.
 #[derive(Args, Debug)]
-pub(crate) struct UpdateOptions {
+pub(crate) struct UpdateArgs {
     /// Context name.
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
@@ -69,7 +68,7 @@ pub(crate) struct UpdateOptions {
 
 /// Arguments of `skep context use`.
 #[derive(Args, Debug)]
-pub struct NameArgs {
+pub(crate) struct NameArgs {
     /// Context name.
     #[arg(value_name = "NAME")]
     pub name: String,
@@ -77,7 +76,7 @@ pub struct NameArgs {
 
 /// Arguments of `skep context inspect`.
 #[derive(Args, Debug)]
-pub struct InspectArgs {
+pub(crate) struct InspectArgs {
     /// Context names [default: the current context].
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
@@ -88,7 +87,7 @@ pub struct InspectArgs {
 
 /// Arguments of `skep context rm`.
 #[derive(Args, Debug)]
-pub struct RemoveArgs {
+pub(crate) struct RemoveArgs {
     /// Context names.
     #[arg(required = true, value_name = "NAME")]
     pub names: Vec<String>,

@@ -1,10 +1,11 @@
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use clap::{FromArgMatches, Parser};
-use tonic::{Code, Status};
+use skep_client::{Code, RpcError};
 
 use super::*;
-use crate::commands::client::{code_of, rpc_error};
+use crate::commands::client::code_of;
 use crate::commands::grammar::{self, tests::samples};
 
 /// The commands and groups that the dispatcher does not connect for.
@@ -118,10 +119,36 @@ fn a_cluster_without_a_quorum_gives_16_where_the_manual_says_so() {
         let command = CommandLine::try_parse_from(line.split(' '))
             .unwrap()
             .command;
-        let error = rpc_error(&Status::new(status, "the reason"));
+        let error = RpcError::new(status, "the reason").into();
 
         let outcome = ExitCodes::of(&command).command_failed(error);
         let code = outcome.unwrap_or_else(|error| code_of(&error));
         assert_eq!(code, ExitCode::from(expected), "{line}: {status}");
+    }
+}
+
+#[test]
+fn every_rollout_command_has_its_timeout_limited() {
+    for line in [
+        "service create app",
+        "service update web",
+        "service scale web=2",
+        "service rollback web",
+        "rollout status web",
+        "rollout resume web",
+        "rollout promote web",
+        "rollout abort web",
+        "rollout undo web",
+        "secret rotate key -",
+        "config rotate site -",
+    ] {
+        let mut words: Vec<&str> = ["skep"].into_iter().chain(line.split(' ')).collect();
+        words.insert(3, "--timeout=7s");
+        let wait = wait_args(&CommandLine::try_parse_from(words).unwrap().command);
+        assert_eq!(
+            wait.unwrap().timeout,
+            Some(Duration::from_secs(7)),
+            "{line}"
+        );
     }
 }

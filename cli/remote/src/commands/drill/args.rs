@@ -9,13 +9,10 @@ use skep_proto::drill::{DrillKind, Fill};
 
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::read;
-pub use crate::compat::grammar::DrillCommand;
-#[doc(hidden)]
-pub use crate::compat::in_commands_drill_args::*;
 
 /// Subcommands of `skep drill`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum DrillSubcommand {
+pub(crate) enum DrillCommand {
     /// Kill one task, as in a crash.
     ///
     /// Its restart policy replaces it after the restart delay. Its node and daemon keep running.
@@ -135,7 +132,7 @@ pub enum ReportFormat {
 
 /// Arguments of `skep drill task`.
 #[derive(Args, Debug)]
-pub struct TaskArgs {
+pub(crate) struct TaskArgs {
     /// A service, a task name such as web.2, or a task ID [default: a task that passes the guards].
     pub target: Option<String>,
     /// Measurement options.
@@ -145,7 +142,7 @@ pub struct TaskArgs {
 
 /// Arguments of `skep drill restart-daemon`.
 #[derive(Args, Debug)]
-pub struct NodeArgs {
+pub(crate) struct NodeArgs {
     /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
     /// Measurement options.
@@ -158,7 +155,7 @@ pub struct NodeArgs {
 #[command(
     after_help = "Example:\n  skep drill node node-3 --for 15s --max-recovery 10s --probe http://:8080/"
 )]
-pub struct CutArgs {
+pub(crate) struct CutArgs {
     /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
     /// Duration of the fault; make it longer than the cluster's --down-after (3s by default).
@@ -195,7 +192,7 @@ fn absence(text: &str) -> Result<Duration, String> {
 
 /// Arguments of `skep drill disk`.
 #[derive(Args, Debug)]
-pub struct DiskArgs {
+pub(crate) struct DiskArgs {
     /// Node ID, ID prefix or host name [default: a node that passes the guards].
     pub node: Option<String>,
     /// Duration of the fault.
@@ -222,7 +219,7 @@ pub struct FillArgs {
 
 /// Arguments of `skep drill leader`.
 #[derive(Args, Debug)]
-pub struct LeaderArgs {
+pub(crate) struct LeaderArgs {
     /// Duration of the fault.
     #[arg(long = "for", value_name = "DURATION", value_parser = read::duration, default_value = "15s")]
     pub lasts: Duration,
@@ -233,7 +230,7 @@ pub struct LeaderArgs {
 
 /// Arguments of `skep drill plan`.
 #[derive(Args, Debug)]
-pub struct PlanArgs {
+pub(crate) struct PlanArgs {
     /// Kind of drill.
     #[arg(value_enum)]
     pub kind: KindArg,
@@ -252,7 +249,7 @@ pub struct PlanArgs {
 
 /// Arguments of `skep drill game-day`.
 #[derive(Args, Debug)]
-pub struct GameDayArgs {
+pub(crate) struct GameDayArgs {
     /// Game day file (TOML).
     pub file: PathBuf,
     /// Show the plan of each step, without running it.
@@ -288,7 +285,7 @@ pub enum KindArg {
 
 /// Arguments of `skep drill inspect`.
 #[derive(Args, Debug)]
-pub struct ReportArgs {
+pub(crate) struct ReportArgs {
     /// The drills and the output format.
     #[command(flatten)]
     pub inspect: InspectArgs,
@@ -299,7 +296,7 @@ pub struct ReportArgs {
 
 /// Arguments of `skep drill stop`.
 #[derive(Args, Debug)]
-pub struct StopArgs {
+pub(crate) struct StopArgs {
     /// Drill ID or ID prefix [default: the running drill].
     pub drill: Option<String>,
 }

@@ -26,9 +26,8 @@ struct Loss {
 pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<ExitCode> {
     let message = wire::PredictLossesRequest {
         by: args.by.map(|it| it.to_string()).unwrap_or_default(),
-        ..Default::default()
     };
-    let response = client.api().call(rpc::PREDICT_LOSSES, &message).await?;
+    let response = client.call(rpc::PREDICT_LOSSES, &message).await?;
     let losses = Vec::from_iter(response.losses.into_iter().map(|it| Loss {
         name: it.name,
         survives: it.survives,

@@ -5,17 +5,16 @@ use std::sync::Arc;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use skep_deploy::client::Connection;
 use skep_deploy::drill::driver::{DrillHost, OnProbed, ProbeEndpoint, ProbeKind, ProbeTiming};
 use skep_machine::probe;
 
 use crate::output;
 
-struct Terminal(Connection);
+struct Terminal;
 
 /// Returns the host for the drills of this process.
-pub fn terminal(connection: &Connection) -> Arc<dyn DrillHost> {
-    Arc::new(Terminal(connection.clone()))
+pub(crate) fn terminal() -> Arc<dyn DrillHost> {
+    Arc::new(Terminal)
 }
 
 impl DrillHost for Terminal {
@@ -25,10 +24,6 @@ impl DrillHost for Terminal {
 
     fn error(&self, error: &anyhow::Error) {
         output::error(error);
-    }
-
-    fn connection(&self) -> Option<&Connection> {
-        Some(&self.0)
     }
 
     fn interrupted(&self) -> BoxFuture<'_, ()> {

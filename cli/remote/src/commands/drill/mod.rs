@@ -1,10 +1,10 @@
 //! `skep drill`.
 
-pub mod args;
+pub(crate) mod args;
 mod capacity;
 mod game_day;
 mod host;
-pub mod probe;
+pub(crate) mod probe;
 mod report_file;
 mod show;
 
@@ -16,42 +16,41 @@ use skep_deploy::rollout::result_of_error;
 use skep_proto::drill::{DrillKind, Fill};
 
 use super::client::Client;
-pub use crate::compat::commands::run_drill as run;
 use crate::output;
-use args::{AbsenceArgs, DrillSubcommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
+use args::{AbsenceArgs, DrillCommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
 use report_file::{writable, write_report};
 
 /// Runs a `skep drill` command.
-pub(crate) async fn execute(client: &Client, command: DrillSubcommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: DrillCommand) -> anyhow::Result<ExitCode> {
     let (mut fill, instant) = (None, Duration::ZERO);
     let (kind, target, lasts, measure) = match command {
-        DrillSubcommand::Task(args) => (DrillKind::Task, args.target, instant, args.measure),
-        DrillSubcommand::RestartDaemon(args) => {
+        DrillCommand::Task(args) => (DrillKind::Task, args.target, instant, args.measure),
+        DrillCommand::RestartDaemon(args) => {
             (DrillKind::RestartDaemon, args.node, instant, args.measure)
         }
-        DrillSubcommand::Node(args) => (DrillKind::Node, args.node, args.lasts, args.measure),
-        DrillSubcommand::Link(args) => (DrillKind::Link, args.node, args.lasts, args.measure),
-        DrillSubcommand::Disk(args) => {
+        DrillCommand::Node(args) => (DrillKind::Node, args.node, args.lasts, args.measure),
+        DrillCommand::Link(args) => (DrillKind::Link, args.node, args.lasts, args.measure),
+        DrillCommand::Disk(args) => {
             fill = Some(args.fill.into());
             (DrillKind::Disk, args.node, args.lasts, args.measure)
         }
-        DrillSubcommand::Leader(args) => (DrillKind::Leader, None, args.lasts, args.measure),
-        DrillSubcommand::GameDay(args) => return game_day::run(client, args).await,
-        DrillSubcommand::Plan(args) => return plan(client, args).await,
-        DrillSubcommand::Ls(args) => return show::ls(client, args).await,
-        DrillSubcommand::Inspect(args) => return show::inspect(client, args).await,
-        DrillSubcommand::Stop(args) => return stop(client, args).await,
-        DrillSubcommand::Reboot(args) => {
+        DrillCommand::Leader(args) => (DrillKind::Leader, None, args.lasts, args.measure),
+        DrillCommand::GameDay(args) => return game_day::run(client, args).await,
+        DrillCommand::Plan(args) => return plan(client, args).await,
+        DrillCommand::Ls(args) => return show::ls(client, args).await,
+        DrillCommand::Inspect(args) => return show::inspect(client, args).await,
+        DrillCommand::Stop(args) => return stop(client, args).await,
+        DrillCommand::Reboot(args) => {
             return absence(client, DrillKind::RestartDaemon, args).await;
         }
-        DrillSubcommand::Pause(args) => return absence(client, DrillKind::Task, args).await,
-        DrillSubcommand::Capacity(args) => return capacity::run(client, args).await,
-        DrillSubcommand::Restore(args) => return super::backup::restore::drill(client, args).await,
+        DrillCommand::Pause(args) => return absence(client, DrillKind::Task, args).await,
+        DrillCommand::Capacity(args) => return capacity::run(client, args).await,
+        DrillCommand::Restore(args) => return super::backup::restore::drill(client, args).await,
     };
     measure_drill(client, kind, target, (lasts, fill), measure).await
 }
 
-/// Runs `skep drill reboot` or `skep drill pause`. Each is a released `kind` with a duration.
+/// Runs `skep drill reboot` or `skep drill pause`. Each is another `kind` with a duration.
 async fn absence(client: &Client, kind: DrillKind, args: AbsenceArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         let params = DrillParams {
@@ -84,11 +83,10 @@ async fn measure_drill(
         fill,
         measure: measure.into(),
     };
-    let (report, ending) =
-        match driver::run_drill(client, &host::terminal(client.connection()), &wanted).await {
-            Ok(report) => report,
-            Err(error) => return Ok(report_error(&error)),
-        };
+    let (report, ending) = match driver::run_drill(client, &host::terminal(), &wanted).await {
+        Ok(report) => report,
+        Err(error) => return Ok(report_error(&error)),
+    };
     if let Some(file) = &page {
         write_report(file, &report)?;
     }
@@ -131,7 +129,7 @@ async fn show_plan(
         Ok(plan) => plan,
         Err(error) => return Ok(report_error(&error)),
     };
-    let warnings = driver::plan_warnings(client.connection(), kind, lasts, &plan).await?;
+    let warnings = driver::plan_warnings(client, kind, lasts, &plan).await?;
     match format {
         ReportFormat::Json => output::line(&serde_json::to_string_pretty(&show::planned(
             &plan, &warnings,

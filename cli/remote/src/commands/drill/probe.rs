@@ -2,14 +2,11 @@
 
 use skep_deploy::drill::driver::{self, ProbeKind};
 
-#[doc(hidden)]
-pub use crate::compat::in_commands_drill_probe::*;
-
 /// Parses `http://HOST:PORT/PATH` or `tcp://HOST:PORT`.
 ///
 /// # Errors
 /// Fails with the problem and the expected syntax.
-pub fn read(text: &str) -> Result<driver::Probe, String> {
+pub(crate) fn read(text: &str) -> Result<driver::Probe, String> {
     let wrong = |why: &str| {
         Err(format!(
             "{why}; use http://HOST:PORT/PATH or tcp://HOST:PORT, or omit HOST to probe every node"

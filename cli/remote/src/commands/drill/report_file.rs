@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use skep_deploy::drill::{Report, html};
 
 /// Validates the report file before the drill starts.
-pub fn writable(file: &Path) -> anyhow::Result<()> {
+pub(crate) fn writable(file: &Path) -> anyhow::Result<()> {
     let known = file
         .extension()
         .is_some_and(|end| end == "html" || end == "json");
@@ -25,13 +25,13 @@ pub fn writable(file: &Path) -> anyhow::Result<()> {
 }
 
 /// Writes the report of one drill.
-pub fn write_report(file: &Path, report: &Report) -> anyhow::Result<()> {
+pub(crate) fn write_report(file: &Path, report: &Report) -> anyhow::Result<()> {
     let json = || Ok(serde_json::to_string_pretty(report)?);
     write_text(file, json, || html(report))
 }
 
 /// Writes JSON or HTML, depending on the file extension.
-pub fn write_text(
+pub(crate) fn write_text(
     file: &Path,
     json: impl FnOnce() -> anyhow::Result<String>,
     page: impl FnOnce() -> String,

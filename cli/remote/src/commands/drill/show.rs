@@ -19,7 +19,7 @@ use crate::output::{self, Column, Format};
 
 /// A plan as JSON output.
 #[derive(Serialize)]
-pub struct PlanOutput<'a> {
+pub(crate) struct PlanOutput<'a> {
     node: &'a str,
     target: &'a str,
     tasks: &'a [String],
@@ -49,7 +49,7 @@ fn probe_targets(plan: &wire::DrillPlan) -> Vec<String> {
 }
 
 /// Returns a plan for JSON output.
-pub fn planned<'a>(plan: &'a wire::DrillPlan, warnings: &'a [String]) -> PlanOutput<'a> {
+pub(crate) fn planned<'a>(plan: &'a wire::DrillPlan, warnings: &'a [String]) -> PlanOutput<'a> {
     let services = plan.services.iter().map(|it| PlannedService {
         name: &it.name,
         desired: it.desired,
@@ -69,7 +69,7 @@ pub fn planned<'a>(plan: &'a wire::DrillPlan, warnings: &'a [String]) -> PlanOut
 }
 
 /// Formats a plan as text.
-pub fn plan_text(kind: &str, plan: &wire::DrillPlan, warnings: &[String]) -> String {
+pub(crate) fn plan_text(kind: &str, plan: &wire::DrillPlan, warnings: &[String]) -> String {
     let mut lines = vec![format!("Drill {kind} of {}", plan.target)];
     let mut part = |title: &str, all: &[String]| {
         if !all.is_empty() {
@@ -156,7 +156,7 @@ async fn fetch_drills(
     let request = wire::ListDrillsRequest {
         reference: reference.map(str::to_owned),
     };
-    let response = client.api().call(rpc::LIST_DRILLS, &request).await?;
+    let response = client.call(rpc::LIST_DRILLS, &request).await?;
     response.drills.into_iter().map(details).collect()
 }
 
@@ -202,7 +202,7 @@ fn compare(rows: &mut [Row]) {
 ///
 /// # Errors
 /// Fails if the cluster cannot be queried.
-pub async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
     let details = fetch_drills(client, None).await?;
     let mut rows: Vec<Row> = details.into_iter().map(|detail| detail.row).collect();
     compare(&mut rows);
@@ -214,7 +214,7 @@ pub async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// Fails if the cluster cannot be queried or a drill does not exist.
-pub async fn inspect(client: &Client, args: ReportArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn inspect(client: &Client, args: ReportArgs) -> anyhow::Result<ExitCode> {
     if let Some(file) = &args.report {
         writable(file)?;
     }

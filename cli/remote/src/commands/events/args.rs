@@ -4,13 +4,11 @@ use clap::Args;
 use skep_proto::time::WallTime;
 
 use crate::args::{Format, read};
-#[doc(hidden)]
-pub use crate::compat::in_commands_events_args::*;
 
 /// Arguments of `skep events`.
 #[derive(Args, Debug, Clone)]
 #[command(after_help = "Example:\n  skep events --since 10m --filter type=service")]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     /// Show events since a timestamp, a relative time (10m), or after a revision (rev:N) [default: now].
     #[arg(long, value_name = "WHEN", value_parser = moment)]
     pub since: Option<EventBound>,
@@ -28,7 +26,7 @@ pub struct EventsArgs {
 
 /// A position in the event history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum EventBound {
+pub(crate) enum EventBound {
     /// A wall-clock time.
     Wall(WallTime),
     /// Just after an event: its revision and, optionally, its position within the revision.
@@ -39,7 +37,7 @@ pub enum EventBound {
 ///
 /// # Errors
 /// Fails with a list of the accepted forms.
-pub fn moment(text: &str) -> Result<EventBound, String> {
+pub(crate) fn moment(text: &str) -> Result<EventBound, String> {
     let wrong = || {
         format!(
             "invalid time \"{text}\": expected a timestamp such as 2026-01-31T12:00:00Z, a Unix timestamp, a \

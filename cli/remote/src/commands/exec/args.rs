@@ -1,4 +1,6 @@
-//! The arguments of `exec` commands.
+//! The arguments of the commands that run a program in a container.
+
+use std::path::PathBuf;
 
 use clap::Args;
 
@@ -6,7 +8,7 @@ use crate::args::read;
 
 /// Arguments of `exec` commands.
 #[derive(Args, Debug)]
-pub struct ExecArgs {
+pub(crate) struct ExecArgs {
     /// Keep standard input open.
     #[arg(long, short)]
     pub interactive: bool,
@@ -44,4 +46,27 @@ pub struct ExecArgs {
         value_name = "COMMAND"
     )]
     pub command: Vec<String>,
+}
+
+/// How the program of `service run` or `task debug` is run.
+#[derive(Args, Debug)]
+pub(crate) struct ProcessArgs {
+    /// Keep standard input open.
+    #[arg(long, short)]
+    pub(crate) interactive: bool,
+    /// Allocate a pseudo-TTY.
+    #[arg(long, short)]
+    pub(crate) tty: bool,
+    /// Set an environment variable; NAME alone takes the value from your environment.
+    #[arg(long, short, value_name = "NAME=VALUE")]
+    pub(crate) env: Vec<String>,
+    /// Read environment variables from a file.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) env_file: Vec<PathBuf>,
+    /// Working directory.
+    #[arg(long, short, value_name = "DIR")]
+    pub(crate) workdir: Option<String>,
+    /// User: NAME|UID[:NAME|GID].
+    #[arg(long, short, value_name = "USER")]
+    pub(crate) user: Option<String>,
 }

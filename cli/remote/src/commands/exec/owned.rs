@@ -1,11 +1,9 @@
 //! The client side of a container that ends with its client: that of `service run` or `task debug`.
 
 use std::io::{self, IsTerminal};
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use clap::Args;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use skep_client::{Responses, RpcError};
@@ -13,32 +11,10 @@ use skep_proto::run::{HEARTBEAT, INPUT_WINDOW};
 use skep_proto::wire;
 use tokio::sync::{Semaphore, mpsc};
 
+use super::args::ProcessArgs;
 use super::signals::Reaction;
 use super::{Printer, Proxy, SEND_QUEUE, Session, code, terminal_size, variables};
 use crate::terminal::RawMode;
-
-/// How the program of such a container is run.
-#[derive(Args, Debug)]
-pub(crate) struct ProcessArgs {
-    /// Keep standard input open.
-    #[arg(long, short)]
-    pub(crate) interactive: bool,
-    /// Allocate a pseudo-TTY.
-    #[arg(long, short)]
-    pub(crate) tty: bool,
-    /// Set an environment variable; NAME alone takes the value from your environment.
-    #[arg(long, short, value_name = "NAME=VALUE")]
-    env: Vec<String>,
-    /// Read environment variables from a file.
-    #[arg(long, value_name = "FILE")]
-    env_file: Vec<PathBuf>,
-    /// Working directory.
-    #[arg(long, short, value_name = "DIR")]
-    workdir: Option<String>,
-    /// User: NAME|UID[:NAME|GID].
-    #[arg(long, short, value_name = "USER")]
-    user: Option<String>,
-}
 
 impl ProcessArgs {
     pub(crate) fn start(
@@ -57,7 +33,7 @@ impl ProcessArgs {
             user: self.user,
             interactive: self.interactive,
             terminal: self.tty.then(terminal_size),
-            ..v1::ExecStart::default()
+            ..wire::ExecStart::default()
         })
     }
 }

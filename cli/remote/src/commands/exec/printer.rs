@@ -17,7 +17,7 @@ const BROKEN_PIPE: i32 = 141;
 
 /// The output side of a session.
 #[derive(Clone)]
-pub struct Printer {
+pub(crate) struct Printer {
     stdout: bool,
     stderr: bool,
     /// When a write first found its pipe closed.
@@ -26,7 +26,7 @@ pub struct Printer {
 
 impl Printer {
     /// Creates a printer that discards the streams that are not set.
-    pub fn new(stdout: bool, stderr: bool) -> Self {
+    pub(crate) fn new(stdout: bool, stderr: bool) -> Self {
         Self {
             stdout,
             stderr,
@@ -35,7 +35,7 @@ impl Printer {
     }
 
     /// Handles a message from the daemon, and returns an exit code if the session is over.
-    pub fn print(
+    pub(crate) fn print(
         &mut self,
         message: Result<Option<wire::ExecOutput>, RpcError>,
     ) -> anyhow::Result<Option<i32>> {

@@ -13,19 +13,19 @@ const MAX_INTERRUPTS: u8 = 3;
 
 /// Where signals are passed on to. One that is not passed on ends the client.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Proxy {
+pub(crate) enum Proxy {
     Off,
     Exec,
     Container,
 }
 
-pub enum Reaction {
+pub(crate) enum Reaction {
     Resize,
     Forward(i32),
     Exit(i32),
 }
 
-pub struct Signals {
+pub(crate) struct Signals {
     handlers: Vec<(i32, Signal)>,
     proxy: Proxy,
     tty: bool,
@@ -34,7 +34,7 @@ pub struct Signals {
 
 impl Signals {
     /// Installs the handlers.
-    pub fn new(proxy: Proxy, tty: bool) -> io::Result<Self> {
+    pub(crate) fn new(proxy: Proxy, tty: bool) -> io::Result<Self> {
         let numbers = [SIGALRM, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2].into_iter();
         let handlers = numbers
             .chain(tty.then_some(SIGWINCH))
@@ -48,7 +48,7 @@ impl Signals {
     }
 
     /// Waits for a signal. Cancel-safe.
-    pub async fn next(&mut self) -> Reaction {
+    pub(crate) async fn next(&mut self) -> Reaction {
         let caught = std::future::poll_fn(|context| {
             let mut handlers = self.handlers.iter_mut();
             let ready = handlers

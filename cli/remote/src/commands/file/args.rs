@@ -10,24 +10,7 @@ use crate::commands::watch::args::WaitArgs;
 
 /// Subcommands of `skep secret` and `skep config`.
 #[derive(Subcommand, Debug)]
-pub enum FileCommand {
-    /// Create a secret or config from a file or standard input (-).
-    Create(CreateArgs),
-    /// List secrets or configs.
-    #[command(alias = "list")]
-    Ls(ListArgs),
-    /// Display detailed information; the content of a secret is never shown.
-    Inspect(InspectArgs),
-    /// Remove secrets or configs that no service uses.
-    #[command(alias = "remove")]
-    Rm(RemoveArgs),
-    /// Replace the content.
-    Rotate(RotateArgs),
-}
-
-/// Subcommands of `skep secret` and `skep config`.
-#[derive(Subcommand, Debug)]
-pub(crate) enum FileSubcommand {
+pub(crate) enum FileCommand {
     /// Create a secret or config from a file or standard input (-).
     Create(CreateArgs),
     /// List secrets or configs.
@@ -39,17 +22,12 @@ pub(crate) enum FileSubcommand {
     #[command(alias = "remove")]
     Rm(RemoveArgs),
     /// Replace the content, and wait for the updates that this starts.
-    Rotate {
-        #[command(flatten)]
-        args: RotateArgs,
-        #[command(flatten)]
-        wait: WaitArgs,
-    },
+    Rotate(RotateArgs),
 }
 
 /// Arguments of `create`.
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Name.
     pub name: String,
     /// File with the content; - is standard input.
@@ -65,7 +43,7 @@ pub struct CreateArgs {
 
 /// Arguments of `rotate`.
 #[derive(Args, Debug)]
-pub struct RotateArgs {
+pub(crate) struct RotateArgs {
     /// ID, ID prefix or name.
     pub name: String,
     /// File with the new content; - is standard input.
@@ -77,4 +55,6 @@ pub struct RotateArgs {
     /// Update the services that use it, instead of replacing the file in running containers.
     #[arg(long)]
     pub rolling: bool,
+    #[command(flatten)]
+    pub wait: WaitArgs,
 }

@@ -2,32 +2,31 @@
 
 mod details;
 mod help;
-pub mod shell;
-pub mod short;
-pub mod switch;
+pub(crate) mod shell;
+pub(crate) mod short;
+pub(crate) mod switch;
 #[cfg(test)]
 pub(crate) mod tests;
-pub mod unsupported;
+pub(crate) mod unsupported;
 
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
-use skep_machine::daemon::{DaemonArgs, EngineApiArgs};
+use skep_machine::daemon::DaemonArgs;
 
 use super::build::args::BuildArgs;
 use super::container::args::{
-    ContainerSubcommand, KillArgs, LsOptions, PauseArgs, StatsOptions, TopArgs,
+    ContainerCommand, ContainerLsArgs, KillArgs, PauseArgs, StatsArgs, TopArgs,
 };
-use super::context::args::ContextSubcommand;
+use super::context::args::ContextCommand;
 use super::image::args::{self as image, ImageCommand};
 use super::servers::args::{AddArgs, BootstrapArgs, RebootArgs, UninstallNodeArgs, UpgradeArgs};
-use super::service::args::ServiceSubcommand;
-use super::standalone::args::{CreateOptions, RunArgs, StandaloneSubcommand};
+use super::service::args::ServiceCommand;
+use super::standalone::args::{RunArgs, StandaloneCommand};
 use super::swarm::args::{NodeRequest, SwarmRequest};
 use super::system::args::SystemCommand;
 use crate::args::objects::InspectArgs;
-pub use crate::compat::grammar::{Cli, Command};
 use crate::endpoint::ssh;
 use crate::node::install::MachineCommand;
 
@@ -58,48 +57,43 @@ pub(crate) struct GlobalArgs {
 #[derive(Subcommand, Debug)]
 pub(crate) enum RootCommand {
     /// Run the daemon.
-    Daemon {
-        #[command(flatten)]
-        args: DaemonArgs,
-        #[command(flatten)]
-        engine_api: EngineApiArgs,
-    },
+    Daemon(Box<DaemonArgs>),
     /// Manage the cluster.
     #[command(subcommand)]
-    Swarm(SwarmSubcommand),
+    Swarm(SwarmCommand),
     /// Manage nodes.
     #[command(subcommand)]
-    Node(NodeSubcommand),
+    Node(NodeCommand),
     /// Manage services.
     #[command(subcommand)]
-    Service(ServiceSubcommand),
+    Service(ServiceCommand),
     /// Manage rolling updates.
     #[command(subcommand)]
     Rollout(super::service::args::RolloutCommand),
     /// Inspect tasks.
     #[command(subcommand)]
-    Task(super::task::args::TaskSubcommand),
+    Task(super::task::args::TaskCommand),
     /// Manage the containers on this node.
     #[command(subcommand)]
-    Container(ContainerSubcommand),
+    Container(ContainerCommand),
     /// Manage access tokens.
     #[command(subcommand)]
-    Token(super::token::args::TokenSubcommand),
+    Token(super::token::args::TokenCommand),
     /// Manage contexts for remote clusters.
     #[command(subcommand)]
-    Context(ContextSubcommand),
+    Context(ContextCommand),
     /// Manage networks.
     #[command(subcommand)]
     Network(super::network::args::NetworkCommand),
     /// Manage secrets.
     #[command(subcommand)]
-    Secret(super::file::args::FileSubcommand),
+    Secret(super::file::args::FileCommand),
     /// Manage configs.
     #[command(subcommand)]
-    Config(super::file::args::FileSubcommand),
+    Config(super::file::args::FileCommand),
     /// Manage the volumes on this node, and their copies in the cluster.
     #[command(subcommand)]
-    Volume(super::volume::args::VolumeSubcommand),
+    Volume(super::volume::args::VolumeCommand),
     /// Manage images.
     #[command(subcommand)]
     Image(ImageCommand),
@@ -107,10 +101,10 @@ pub(crate) enum RootCommand {
     Build(Box<BuildArgs>),
     /// Manage builds.
     #[command(subcommand)]
-    Builder(super::build::args::BuilderSubcommand),
+    Builder(super::build::args::BuilderCommand),
     /// Manage stacks from Compose files.
     #[command(subcommand)]
-    Stack(Box<super::stack::args::StackSubcommand>),
+    Stack(Box<super::stack::args::StackCommand>),
     /// Import from Docker; with a file, short for `image import`.
     #[command(subcommand)]
     Import(super::import::args::ImportCommand),
@@ -127,19 +121,13 @@ pub(crate) enum RootCommand {
     System(SystemCommand),
     /// Run failover drills.
     #[command(subcommand)]
-    Drill(super::drill::args::DrillSubcommand),
+    Drill(super::drill::args::DrillCommand),
     /// Manage a test cluster on this machine.
     Lab(crate::node::lab::LabArgs),
     /// Run a short demonstration on this machine.
-    Demo(DemoArgs),
+    Demo(crate::node::demo::DemoArgs),
     /// Check that this machine meets the requirements.
-    Check {
-        #[command(flatten)]
-        args: crate::node::check::CheckArgs,
-        /// Let the traffic of containers pass ufw, firewalld or Docker's rules, also after a reboot; shows each change.
-        #[arg(long, conflicts_with = "format")]
-        fix: bool,
-    },
+    Check(crate::node::check::CheckArgs),
     /// Print a shell completion script.
     Completion(shell::CompletionArgs),
     /// Generate manual pages.
@@ -179,7 +167,7 @@ pub(crate) enum RootCommand {
 
 /// Subcommands of `skep swarm`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum SwarmSubcommand {
+pub(crate) enum SwarmCommand {
     #[command(flatten)]
     Request(SwarmRequest),
     /// Install skep on machines over SSH, and form a cluster of them.
@@ -195,7 +183,7 @@ pub(crate) enum SwarmSubcommand {
 
 /// Subcommands of `skep node`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum NodeSubcommand {
+pub(crate) enum NodeCommand {
     #[command(flatten)]
     Request(NodeRequest),
     /// Install skep on machines over SSH, and join them to this cluster.
@@ -216,7 +204,7 @@ pub(crate) enum NodeSubcommand {
 pub(crate) enum Shortcut {
     /// `container run` and the other commands for standalone containers.
     #[command(flatten)]
-    Standalone(StandaloneSubcommand),
+    Standalone(StandaloneCommand),
     /// Alias for container exec.
     #[command(hide = true)]
     Exec(super::exec::args::ExecArgs),
@@ -234,7 +222,7 @@ pub(crate) enum Shortcut {
     Logs(super::logs::args::LogsArgs),
     /// Alias for container ls.
     #[command(hide = true)]
-    Ps(LsOptions),
+    Ps(ContainerLsArgs),
     /// Alias for image pull.
     #[command(hide = true)]
     Pull(image::PullArgs),
@@ -249,7 +237,7 @@ pub(crate) enum Shortcut {
     Save(image::SaveArgs),
     /// Alias for container stats.
     #[command(hide = true)]
-    Stats(StatsOptions),
+    Stats(StatsArgs),
     /// Alias for image tag.
     #[command(hide = true)]
     Tag(image::TagArgs),
@@ -278,17 +266,17 @@ impl Shortcut {
     pub(crate) fn expand(self) -> RootCommand {
         use RootCommand::{Container, Image, System};
         match self {
-            Self::Standalone(command) => Container(ContainerSubcommand::Standalone(command)),
+            Self::Standalone(command) => Container(ContainerCommand::Standalone(command)),
             Self::Info(args) => System(SystemCommand::Info(args)),
-            Self::Exec(args) => Container(ContainerSubcommand::Exec(args)),
-            Self::Inspect(args) => Container(ContainerSubcommand::Inspect(args)),
-            Self::Kill(args) => Container(ContainerSubcommand::Kill(args)),
-            Self::Logs(args) => Container(ContainerSubcommand::Logs(args)),
-            Self::Pause(args) => Container(ContainerSubcommand::Pause(args)),
-            Self::Ps(args) => Container(ContainerSubcommand::Ls(args)),
-            Self::Stats(args) => Container(ContainerSubcommand::Stats(args)),
-            Self::Top(args) => Container(ContainerSubcommand::Top(args)),
-            Self::Unpause(args) => Container(ContainerSubcommand::Unpause(args)),
+            Self::Exec(args) => Container(ContainerCommand::Exec(args)),
+            Self::Inspect(args) => Container(ContainerCommand::Inspect(args)),
+            Self::Kill(args) => Container(ContainerCommand::Kill(args)),
+            Self::Logs(args) => Container(ContainerCommand::Logs(args)),
+            Self::Pause(args) => Container(ContainerCommand::Pause(args)),
+            Self::Ps(args) => Container(ContainerCommand::Ls(args)),
+            Self::Stats(args) => Container(ContainerCommand::Stats(args)),
+            Self::Top(args) => Container(ContainerCommand::Top(args)),
+            Self::Unpause(args) => Container(ContainerCommand::Unpause(args)),
             Self::History(args) => Image(ImageCommand::History(args)),
             Self::Images(args) => Image(ImageCommand::Ls(args)),
             Self::Load(args) => Image(ImageCommand::Load(args)),
@@ -299,14 +287,6 @@ impl Shortcut {
             Self::Tag(args) => Image(ImageCommand::Tag(args)),
         }
     }
-}
-
-/// Arguments of `skep demo`.
-#[derive(Args, Debug)]
-pub struct DemoArgs {
-    /// Leave the cluster running afterwards.
-    #[arg(long)]
-    pub keep: bool,
 }
 
 /// Returns the grammar of all commands.
@@ -342,11 +322,9 @@ fn parse(words: &[OsString]) -> Result<CommandLine, clap::Error> {
 fn match_named_command(words: &[OsString]) -> Option<ArgMatches> {
     let new = clap::Command::new;
     let named = match words.get(command_index(words)?)?.to_str()? {
-        "run" => CreateOptions::<RunArgs>::augment_args(new("run")),
+        "run" => RunArgs::augment_args(new("run")),
         "build" => BuildArgs::augment_args(new("build")),
-        "service" => {
-            ServiceSubcommand::augment_subcommands(new("service")).subcommand_required(true)
-        }
+        "service" => ServiceCommand::augment_subcommands(new("service")).subcommand_required(true),
         _ => return None,
     };
 
@@ -379,7 +357,7 @@ fn conflict(line: &CommandLine) -> Option<&'static str> {
                 "this command changes only this machine; run it without --host, SKEP_HOST and --context",
             )
         }
-        RootCommand::Context(ContextSubcommand::Create(args))
+        RootCommand::Context(ContextCommand::Create(args))
             if args.address.starts_with(ssh::SCHEME) == args.token.is_some() =>
         {
             Some("a tcp:// host needs --token, and an ssh:// host takes none")

@@ -10,7 +10,7 @@ use clap::{Args, ValueEnum};
     Permanent:  skep completion bash > /usr/share/bash-completion/completions/skep\n\
     \x20           skep completion zsh > /usr/share/zsh/vendor-completions/_skep\n\
     \x20           skep completion fish > /usr/share/fish/vendor_completions.d/skep.fish")]
-pub struct CompletionArgs {
+pub(crate) struct CompletionArgs {
     /// The shell.
     #[arg(value_enum)]
     pub shell: Shell,
@@ -18,7 +18,7 @@ pub struct CompletionArgs {
 
 /// A shell with completion support.
 #[derive(ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Shell {
+pub(crate) enum Shell {
     /// GNU Bash, 4.4 or newer.
     Bash,
     /// The Z shell.
@@ -29,7 +29,7 @@ pub enum Shell {
 
 /// Arguments of `skep man`.
 #[derive(Args, Debug, Clone)]
-pub struct ManArgs {
+pub(crate) struct ManArgs {
     /// Write the pages of all commands to this directory [default: print the page of skep itself].
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,

@@ -1,9 +1,7 @@
 //! Docker's top-level shortcuts: `ps` is `container ls`.
 
-pub use crate::compat::grammar::ShortForm;
-
 /// The note on shortcuts in `skep --help`.
-pub const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, history, images, info, inspect, kill, load, logs, \
+pub(crate) const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, history, images, info, inspect, kill, load, logs, \
                                pause, ps, pull, push, rmi, save, stats, tag, top, unpause.";
 
 #[cfg(test)]

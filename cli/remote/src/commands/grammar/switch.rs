@@ -5,27 +5,19 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{CommandLine, command_index};
-pub use crate::compat::grammar::read_cli as read;
 
-/// Parses words in which no boolean flag has a value.
-type Parse<T> = fn(&[OsString]) -> Result<T, clap::Error>;
-
-/// Parses `words`, starting with the program name.
-pub(crate) fn parse(words: Vec<OsString>) -> Result<CommandLine, clap::Error> {
-    parse_with(words, super::parse)
-}
-
-/// Rewrites the flags with a value that `parse` rejects, until it accepts the words or finds another error.
-pub(crate) fn parse_with<T>(mut words: Vec<OsString>, parse: Parse<T>) -> Result<T, clap::Error> {
+/// Parses `words`, starting with the program name. Rewrites the flags with a value that clap rejects, until it accepts the
+/// words or finds another error.
+pub(crate) fn parse(mut words: Vec<OsString>) -> Result<CommandLine, clap::Error> {
     if let Some(at) = image_import(&words) {
         words.insert(at, "image".into());
     }
     loop {
-        let error = match parse(&words) {
+        let error = match super::parse(&words) {
             Ok(cli) => return Ok(cli),
             Err(error) => error,
         };
-        let Some((at, plain)) = flag_with_value(&error, &words, parse) else {
+        let Some((at, plain)) = flag_with_value(&error, &words) else {
             return Err(error);
         };
         let rest = words.split_off(at + 1);
@@ -49,11 +41,7 @@ fn image_import(words: &[OsString]) -> Option<usize> {
 
 /// Returns the index of the boolean flag that clap rejected for having a value, and its equivalent without one (`None`
 /// for `false`).
-fn flag_with_value<T>(
-    error: &clap::Error,
-    words: &[OsString],
-    parse: Parse<T>,
-) -> Option<(usize, Option<OsString>)> {
+fn flag_with_value(error: &clap::Error, words: &[OsString]) -> Option<(usize, Option<OsString>)> {
     let at = match error.kind() {
         ErrorKind::TooManyValues => {
             let name = error_context(error, ContextKind::InvalidArg)?;
@@ -61,7 +49,7 @@ fn flag_with_value<T>(
             let whole = OsString::from(format!("{name}={value}"));
             words.iter().position(|word| *word == whole)?
         }
-        ErrorKind::UnknownArgument => short(error, words, parse)?,
+        ErrorKind::UnknownArgument => short(error, words)?,
         _ => return None,
     };
     let (switches, value) = words.get(at)?.to_str()?.split_once('=')?;
@@ -78,7 +66,7 @@ fn flag_with_value<T>(
 
 /// Returns the index of the short flag that clap rejected for having a value. For `-d=false`, the error names only
 /// `-=`.
-fn short<T>(error: &clap::Error, words: &[OsString], parse: Parse<T>) -> Option<usize> {
+fn short(error: &clap::Error, words: &[OsString]) -> Option<usize> {
     let names_the_sign =
         |error: &clap::Error| error_context(error, ContextKind::InvalidArg) == Some("-=");
     if !names_the_sign(error) {
@@ -91,7 +79,7 @@ fn short<T>(error: &clap::Error, words: &[OsString], parse: Parse<T>) -> Option<
     // Other words may look the same, such as `-e=1`. The rejected one ends the shortest prefix that fails to parse.
     let mut places = (0..words.len()).filter(|at| is_short(&words[*at]));
     places.find(|at| {
-        let read = parse(&words[..=*at]);
+        let read = super::parse(&words[..=*at]);
         read.is_err_and(|error| names_the_sign(&error))
     })
 }
@@ -107,14 +95,14 @@ fn error_context(error: &clap::Error, kind: ContextKind) -> Option<&str> {
 mod tests {
     use super::*;
     use crate::commands::grammar::RootCommand;
-    use crate::commands::service::args::ServiceSubcommand;
+    use crate::commands::service::args::ServiceCommand;
 
     /// Whether `skep service scale` is to wait, and to be quiet.
     fn typed(options: &str) -> Result<(bool, bool), clap::Error> {
         let line = format!("skep service scale {options} web=2");
         let words = line.split_whitespace().map(OsString::from);
         match parse(words.collect())?.command {
-            RootCommand::Service(ServiceSubcommand::Scale(args)) => {
+            RootCommand::Service(ServiceCommand::Scale(args)) => {
                 Ok((!args.wait.detach, args.wait.quiet))
             }
             other => panic!("{other:?}"),
@@ -152,10 +140,9 @@ mod tests {
     fn switch_lookalikes_are_left_unchanged() {
         let line = "skep service create -l=true -d=false -e=0 app -d=true";
         let read = parse(line.split(' ').map(OsString::from).collect());
-        let RootCommand::Service(ServiceSubcommand::Create(args)) = read.unwrap().command else {
+        let RootCommand::Service(ServiceCommand::Create(args)) = read.unwrap().command else {
             panic!("another command")
         };
-        let args = args.into_args();
         assert!(!args.wait.detach);
         assert_eq!(args.label, ["true"]);
         assert_eq!(args.env, ["0"]);

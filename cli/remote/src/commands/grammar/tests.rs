@@ -30,7 +30,6 @@ pub(crate) struct Sample {
     /// Such as `service ls`.
     pub(crate) name: String,
     pub(crate) matches: ArgMatches,
-    words: Vec<OsString>,
 }
 
 /// Returns a sample of each command of `grammar`.
@@ -53,11 +52,7 @@ pub(crate) fn samples(mut grammar: clap::Command) -> Vec<Sample> {
             let words = words(&format!("skep {name} {arguments}"));
             let matches = grammar.try_get_matches_from_mut(&words).ok()?;
             let name = name.clone();
-            Some(Sample {
-                name,
-                matches,
-                words,
-            })
+            Some(Sample { name, matches })
         });
         samples.push(sample.unwrap_or_else(|| panic!("add arguments for {name} to ARGUMENTS")));
     }
@@ -68,29 +63,9 @@ fn parsed(line: &str) -> Result<RootCommand, clap::Error> {
     parse(&words(line)).map(|line| line.command)
 }
 
-fn expanded(command: RootCommand) -> RootCommand {
-    match command {
-        RootCommand::Shortcut(shortcut) => shortcut.expand(),
-        command => command,
-    }
-}
-
 #[test]
 fn the_grammar_is_consistent() {
     command().debug_assert();
-}
-
-#[test]
-fn each_released_command_converts_to_the_command_of_the_same_line() {
-    let mut grammar = command();
-    for sample in samples(Cli::command()) {
-        let released = Cli::from_arg_matches(&sample.matches).unwrap();
-        let converted = RootCommand::from(released.command);
-
-        let matches = grammar.try_get_matches_from_mut(&sample.words).unwrap();
-        let current = expanded(CommandLine::from_arg_matches(&matches).unwrap().command);
-        assert_eq!(format!("{converted:?}"), format!("{current:?}"));
-    }
 }
 
 #[test]
@@ -127,60 +102,8 @@ fn a_named_command_matches_as_in_the_whole_grammar() {
     }
 }
 
-/// Describes the arguments that the command's code gets.
-fn described(line: &str) -> String {
-    use ContainerSubcommand::Standalone;
-    use RootCommand::{Container, Service};
-    match expanded(parsed(line).unwrap()) {
-        Service(ServiceSubcommand::Create(options)) => format!("{:?}", options.into_args()),
-        Service(ServiceSubcommand::Update(options)) => format!("{:?}", options.into_args()),
-        Container(Standalone(StandaloneSubcommand::Run(options))) => {
-            format!("{:?}", options.into_args(|run| &mut run.create))
-        }
-        Container(Standalone(StandaloneSubcommand::Create(options))) => {
-            format!("{:?}", options.into_args(|create| create))
-        }
-        command => format!("{command:?}"),
-    }
-}
-
 #[test]
-fn flags_become_labels() {
-    for (line, expected) in [
-        (
-            "skep service create --on-volume-loss wait app",
-            r#"label: ["skep.on-volume-loss=wait"]"#,
-        ),
-        (
-            "skep service create app --on-volume-loss wait",
-            " label: []",
-        ),
-        (
-            "skep service update --on-volume-loss auto db",
-            r#"label_rm: ["skep.on-volume-loss"]"#,
-        ),
-        (
-            "skep service create --priority -1 --affinity with=a --affinity away=b app",
-            r#"["skep.affinity=with=a;away=b", "skep.priority=-1"]"#,
-        ),
-        (
-            "skep service update --security-opt apparmor=own --security-opt seccomp=builtin db",
-            r#"container_label_add: ["skep.apparmor=own"], container_label_rm: ["skep.seccomp"]"#,
-        ),
-        (
-            "skep run --security-opt apparmor:unconfined app",
-            "skep.apparmor=unconfined",
-        ),
-        ("skep run --cgroupns host app", "cgroupns=host"),
-        ("skep run app --cgroupns host", " label: []"),
-    ] {
-        let described = described(line);
-        assert!(described.contains(expected), "{line}: {described}");
-    }
-}
-
-#[test]
-fn flags_beside_released_arguments_are_read() {
+fn flags_are_read() {
     for (line, expected) in [
         ("skep volume list --cluster -q", "cluster: true"),
         (
@@ -205,7 +128,7 @@ fn flags_beside_released_arguments_are_read() {
             r#"on_volume_loss: Some("empty")"#,
         ),
     ] {
-        let described = described(line);
+        let described = format!("{:?}", parsed(line).unwrap());
         assert!(described.contains(expected), "{line}: {described}");
     }
 }

@@ -68,7 +68,7 @@ const OPTIONS: [(&[&str], &str); 6] = [
 ];
 
 /// Returns a hint if `error` is about a Docker command or option that skep does not support.
-pub fn why(error: &clap::Error) -> Option<String> {
+pub(crate) fn why(error: &clap::Error) -> Option<String> {
     let look = |kind, known: &[(&[&str], &str)]| {
         let Some(ContextValue::String(typed)) = error.get(kind) else {
             return None;

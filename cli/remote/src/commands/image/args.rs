@@ -8,7 +8,7 @@ use crate::args::objects::{InspectArgs, ListArgs, PruneOptions};
 
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
-pub enum ImageCommand {
+pub(crate) enum ImageCommand {
     /// Build an image from a Dockerfile.
     Build(Box<crate::commands::build::args::BuildArgs>),
     /// Download an image from a registry to this node.
@@ -41,7 +41,7 @@ pub enum ImageCommand {
 
 /// Arguments of `skep image pull`.
 #[derive(Args, Debug)]
-pub struct PullArgs {
+pub(crate) struct PullArgs {
     /// `NAME[:TAG][@DIGEST]`
     pub name: String,
     /// Platform to pull [default: the node's].
@@ -54,7 +54,7 @@ pub struct PullArgs {
 
 /// Arguments of `skep image push`.
 #[derive(Args, Debug)]
-pub struct PushArgs {
+pub(crate) struct PushArgs {
     /// `NAME[:TAG]`
     pub name: String,
     /// Push all tags that this node has of the repository.
@@ -70,7 +70,7 @@ pub struct PushArgs {
 
 /// Arguments of `skep image ls`.
 #[derive(Args, Debug)]
-pub struct LsArgs {
+pub(crate) struct LsArgs {
     /// Show only this repository, such as nginx, nginx:1.* or host:5000/team/*.
     #[arg(value_name = "REPOSITORY[:TAG]")]
     pub name: Option<String>,
@@ -87,7 +87,7 @@ pub struct LsArgs {
 
 /// Arguments of `skep image history`.
 #[derive(Args, Debug)]
-pub struct HistoryArgs {
+pub(crate) struct HistoryArgs {
     /// Name or digest.
     pub image: String,
     /// Output options.
@@ -97,7 +97,7 @@ pub struct HistoryArgs {
 
 /// Arguments of `skep image tag`.
 #[derive(Args, Debug)]
-pub struct TagArgs {
+pub(crate) struct TagArgs {
     /// Name or digest of the image.
     pub source: String,
     /// New name.
@@ -106,7 +106,7 @@ pub struct TagArgs {
 
 /// Arguments of `skep image rm`.
 #[derive(Args, Debug)]
-pub struct RmArgs {
+pub(crate) struct RmArgs {
     /// Names, digests or digest prefixes.
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
@@ -117,7 +117,7 @@ pub struct RmArgs {
 
 /// Arguments of `skep image prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Also remove tagged images.
     #[arg(long, short)]
     pub all: bool,
@@ -128,7 +128,7 @@ pub struct PruneArgs {
 
 /// Arguments of `skep image df`.
 #[derive(Args, Debug)]
-pub struct DfArgs {
+pub(crate) struct DfArgs {
     /// Output options.
     #[command(flatten)]
     pub list: ListArgs,
@@ -136,7 +136,7 @@ pub struct DfArgs {
 
 /// Arguments of `skep image save`.
 #[derive(Args, Debug)]
-pub struct SaveArgs {
+pub(crate) struct SaveArgs {
     /// Names or digests.
     #[arg(required = true, value_name = "IMAGE")]
     pub images: Vec<String>,
@@ -150,7 +150,7 @@ pub struct SaveArgs {
 
 /// Arguments of `skep image load`.
 #[derive(Args, Debug)]
-pub struct LoadArgs {
+pub(crate) struct LoadArgs {
     /// Read from this file [default: standard input].
     #[arg(long, short, value_name = "FILE")]
     pub input: Option<PathBuf>,
@@ -161,7 +161,7 @@ pub struct LoadArgs {
 
 /// Arguments of `skep image import`.
 #[derive(Args, Debug)]
-pub struct ImportArgs {
+pub(crate) struct ImportArgs {
     /// Tar archive; `-` is standard input.
     pub file: PathBuf,
     /// Image name and tag.
@@ -180,7 +180,7 @@ pub struct ImportArgs {
 
 /// Arguments of `skep login`.
 #[derive(Args, Debug)]
-pub struct LoginArgs {
+pub(crate) struct LoginArgs {
     /// The registry [default: docker.io].
     pub server: Option<String>,
     /// User name.
@@ -201,14 +201,14 @@ pub struct LoginArgs {
 
 /// Arguments of `skep logout`.
 #[derive(Args, Debug)]
-pub struct LogoutArgs {
+pub(crate) struct LogoutArgs {
     /// The registry [default: docker.io].
     pub server: Option<String>,
 }
 
 /// The image pull policy of a service.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PullArg {
+pub(crate) enum PullArg {
     /// If the node does not have the image.
     Missing,
     /// For each task.
@@ -219,7 +219,7 @@ pub enum PullArg {
 
 /// Selects a service's current or previous registry login.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AuthFromArg {
+pub(crate) enum AuthFromArg {
     /// The current login.
     Spec,
     /// The previous login.
@@ -228,7 +228,7 @@ pub enum AuthFromArg {
 
 /// The image pull and registry login flags of a service.
 #[derive(Args, Debug, Clone)]
-pub struct OriginArgs {
+pub(crate) struct OriginArgs {
     /// When a node pulls the image [default: missing].
     #[arg(long, value_enum, value_name = "WHEN")]
     pub pull: Option<PullArg>,

@@ -38,7 +38,7 @@ async fn details(client: &Client, reference: &str) -> anyhow::Result<Value> {
     let message = wire::ImageRequest {
         reference: reference.to_owned(),
     };
-    let json = client.api().call(rpc::INSPECT_IMAGE, &message).await?.json;
+    let json = client.call(rpc::INSPECT_IMAGE, &message).await?.json;
     Ok(serde_json::from_str(&json)?)
 }
 
@@ -75,7 +75,7 @@ pub(super) async fn history(client: &Client, args: HistoryArgs) -> anyhow::Resul
     let message = wire::ImageRequest {
         reference: args.image,
     };
-    let steps = client.api().call(rpc::IMAGE_HISTORY, &message).await?.steps;
+    let steps = client.call(rpc::IMAGE_HISTORY, &message).await?.steps;
     let ids = std::iter::once(newest).chain(std::iter::repeat(MISSING.to_owned()));
     let rows = steps.into_iter().zip(ids).map(|(step, id)| StepRow {
         id,
@@ -103,7 +103,7 @@ pub(super) async fn tag(client: &Client, args: TagArgs) -> anyhow::Result<ExitCo
         reference: args.source,
         name: args.target,
     };
-    show_warnings(client.api().call(rpc::TAG_IMAGE, &message).await?);
+    show_warnings(&client.call(rpc::TAG_IMAGE, &message).await?.warnings);
     Ok(ExitCode::SUCCESS)
 }
 
@@ -121,8 +121,9 @@ pub(super) async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode
     let force = args.force;
     for_each(&args.images, |reference| async move {
         let message = wire::RemoveImageRequest { reference, force };
-        let response = client.api().call(rpc::REMOVE_IMAGE, &message).await;
-        show(&show_warnings(response?))
+        let response = client.call(rpc::REMOVE_IMAGE, &message).await?;
+        show_warnings(&response.warnings);
+        show(&response)
     })
     .await
 }
@@ -143,13 +144,18 @@ pub(super) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<Ex
 
 /// Removes unused untagged images, or with `all` every unused image, except those created at or after `before_ms`.
 /// Returns the reclaimed bytes.
-pub async fn prune_now(client: &Client, all: bool, before_ms: Option<u64>) -> anyhow::Result<u64> {
+pub(crate) async fn prune_now(
+    client: &Client,
+    all: bool,
+    before_ms: Option<u64>,
+) -> anyhow::Result<u64> {
     let request = wire::PruneImagesRequest {
         all,
         before_ms,
         only: None,
     };
-    let response = show_warnings(client.api().call(rpc::PRUNE_IMAGES, &request).await?);
+    let response = client.call(rpc::PRUNE_IMAGES, &request).await?;
+    show_warnings(&response.warnings);
     response.removed.iter().try_for_each(show)?;
     Ok(response.reclaimed)
 }
@@ -197,7 +203,7 @@ const USES: &[Column<DiskUsageRow>] = &[
 const USE_FIELDS: &[Column<DiskUsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
 
 pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let used = client.api().query(rpc::IMAGE_DISK_USE).await?;
+    let used = client.query(rpc::IMAGE_DISK_USE).await?;
     let row = DiskUsageRow {
         kind: "Images",
         total: used.images,

@@ -1,8 +1,8 @@
 //! `skep image`.
 
-pub mod args;
+pub(crate) mod args;
 pub(crate) mod local;
-pub mod origin;
+pub(crate) mod origin;
 mod progress;
 pub(super) mod pull;
 pub(super) mod push;
@@ -19,7 +19,7 @@ use skep_proto::wire;
 use tokio_stream::StreamExt;
 
 use crate::commands::archive;
-use crate::commands::build::{self, args::BuilderSubcommand};
+use crate::commands::build::{self, args::BuilderCommand};
 use crate::commands::client::{Client, show_warnings};
 use crate::commands::rows::{ago, stamp};
 use crate::output::{self, Column, ListLayout};
@@ -30,9 +30,9 @@ use local::id;
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: ImageCommand) -> anyhow::Result<ExitCode> {
     match command {
-        ImageCommand::Build(args) => build::execute(client, BuilderSubcommand::Build(args)).await,
+        ImageCommand::Build(args) => build::run(client, BuilderCommand::Build(args)).await,
         ImageCommand::Pull(args) => pull::run(client, args).await,
         ImageCommand::Push(args) => push::run(client, args).await,
         ImageCommand::Inspect(args) => local::inspect(client, args).await,
@@ -61,7 +61,7 @@ fn chunks(first: wire::ImageChunk, input: archive::Input) -> impl Stream<Item = 
 async fn load(client: &Client, args: LoadArgs) -> anyhow::Result<ExitCode> {
     let input = archive::Input::open(args.input.as_deref()).await?;
     let chunks = chunks(wire::ImageChunk::default(), input);
-    let response = client.api().upload(rpc::LOAD_IMAGE, chunks).await;
+    let response = client.upload(rpc::LOAD_IMAGE, chunks).await;
     show(response?, args.quiet)
 }
 
@@ -77,15 +77,13 @@ async fn import(client: &Client, args: ImportArgs) -> anyhow::Result<ExitCode> {
         }),
         ..Default::default()
     };
-    let response = client
-        .api()
-        .upload(rpc::IMPORT_IMAGE, chunks(first, input))
-        .await;
+    let response = client.upload(rpc::IMPORT_IMAGE, chunks(first, input)).await;
     show(response?, false)
 }
 
 fn show(response: wire::LoadImageAnswer, quiet: bool) -> anyhow::Result<ExitCode> {
-    for image in show_warnings(response).images {
+    show_warnings(&response.warnings);
+    for image in response.images {
         let image = Image::try_from(image)?;
         if image.name.is_empty() {
             // Docker's wording. Many tools write only a tag into the archive, which is not a full name.
@@ -163,9 +161,10 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     list.no_trunc |= args.digests && !list.quiet && matches!(list.format, output::Format::Table);
     let of = args.name.map(|name| format!("reference={name}"));
     list.filter.extend(of);
-    let here = client.api().query(rpc::LIST_IMAGES).await?;
-    let here = show_warnings(here).images;
-    let known = client.api().query(rpc::LIST_CLUSTER_IMAGES).await;
+    let here = client.query(rpc::LIST_IMAGES).await?;
+    show_warnings(&here.warnings);
+    let here = here.images;
+    let known = client.query(rpc::LIST_CLUSTER_IMAGES).await;
     let mut rows = match &known {
         Ok(known) => in_cluster(known, &here)?,
         Err(_) => Vec::new(),
@@ -209,7 +208,7 @@ async fn ls(client: &Client, args: LsArgs) -> anyhow::Result<ExitCode> {
     )?;
 
     if let Err(error) = known {
-        report_missing(&client.api().query(rpc::STATUS).await?, error)?;
+        report_missing(&client.query(rpc::STATUS).await?, error)?;
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -11,7 +11,10 @@ use crate::login::of_image;
 ///
 /// # Errors
 /// Fails if the image name is invalid, or the credentials cannot be read.
-pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<wire::RegistryAuth>> {
+pub(crate) fn for_image(
+    image: &str,
+    origin: &OriginArgs,
+) -> anyhow::Result<Option<wire::RegistryAuth>> {
     if !origin.with_registry_auth {
         return Ok(None);
     }
@@ -19,7 +22,7 @@ pub fn for_image(image: &str, origin: &OriginArgs) -> anyhow::Result<Option<wire
 }
 
 /// Converts `--pull` to a pull policy; the default is Docker's.
-pub fn policy(pull: Option<PullArg>) -> PullPolicy {
+pub(crate) fn policy(pull: Option<PullArg>) -> PullPolicy {
     match pull {
         None | Some(PullArg::Missing) => PullPolicy::Missing,
         Some(PullArg::Always) => PullPolicy::Always,

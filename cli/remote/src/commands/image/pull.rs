@@ -21,7 +21,7 @@ pub(super) async fn run(client: &Client, args: PullArgs) -> anyhow::Result<ExitC
             .as_ref()
             .map(wire::RegistryAuth::from),
     };
-    let mut updates = client.api().stream(rpc::PULL_IMAGE, &message).await?;
+    let mut updates = client.stream(rpc::PULL_IMAGE, &message).await?;
     let mut shown = LayerDisplay::new(args.quiet);
     while let Some(message) = updates.message().await? {
         for layer in &message.layers {

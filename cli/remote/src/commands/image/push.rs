@@ -12,7 +12,7 @@ use crate::commands::client::Client;
 use crate::{login, output};
 
 /// Pushes an image of this node.
-pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
     let message = wire::PushRequest {
         name: args.name.clone(),
         auth: login::of_image(&args.name)?
@@ -21,7 +21,7 @@ pub async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
         all_tags: args.all_tags,
         platform: args.platform.unwrap_or_default(),
     };
-    let mut updates = client.api().stream(rpc::PUSH_IMAGE, &message).await?;
+    let mut updates = client.stream(rpc::PUSH_IMAGE, &message).await?;
     let name = familiar(&args.name);
     let repository = name.rsplit_once(':').map_or(&*name, |it| it.0);
     if !args.quiet {

@@ -16,13 +16,13 @@ pub(super) async fn run(client: &Client, args: SaveArgs) -> anyhow::Result<ExitC
         references: args.images,
         platform: args.platform.unwrap_or_default(),
     };
-    let chunks = client.api().stream(rpc::SAVE_IMAGES, &message).await?;
+    let chunks = client.stream(rpc::SAVE_IMAGES, &message).await?;
     write_archive(chunks, args.output).await?;
     Ok(ExitCode::SUCCESS)
 }
 
 /// Writes an archive to a file, or else to the standard output.
-pub async fn write_archive(
+pub(crate) async fn write_archive(
     mut chunks: Responses<wire::ArchiveChunk>,
     output: Option<PathBuf>,
 ) -> anyhow::Result<()> {

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 /// Subcommands of `skep import`.
 #[derive(Subcommand, Debug)]
-pub enum ImportCommand {
+pub(crate) enum ImportCommand {
     /// Export the services of a Docker Swarm as a Compose file, and list what cannot be carried over.
     Swarm(SwarmArgs),
 }
@@ -17,7 +17,7 @@ pub enum ImportCommand {
     after_help = "The Swarm is not modified. Steps needed before deploying, and settings that cannot be carried over, are \
      printed to standard error and at the top of the file."
 )]
-pub struct SwarmArgs {
+pub(crate) struct SwarmArgs {
     /// Docker socket of a Swarm manager.
     #[arg(
         long,

@@ -20,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
 
 /// A client for one Docker socket.
-pub struct Docker {
+pub(crate) struct Docker {
     socket: PathBuf,
 }
 
@@ -29,7 +29,7 @@ impl Docker {
     ///
     /// # Errors
     /// Fails if the address is not a Unix socket path.
-    pub fn at(address: &str) -> anyhow::Result<Self> {
+    pub(crate) fn at(address: &str) -> anyhow::Result<Self> {
         let path = address.strip_prefix("unix://").unwrap_or(address);
         if !path.starts_with('/') {
             bail!(
@@ -46,7 +46,7 @@ impl Docker {
     ///
     /// # Errors
     /// Fails if Docker does not respond or returns an error.
-    pub async fn list(&self, kind: &str) -> anyhow::Result<Vec<Value>> {
+    pub(crate) async fn list(&self, kind: &str) -> anyhow::Result<Vec<Value>> {
         let (status, response) = self.get(&format!("/{kind}")).await?;
         if !status.is_success() {
             return Err(self.refusal(kind, status, &response));
@@ -66,7 +66,7 @@ impl Docker {
     ///
     /// # Errors
     /// Fails if Docker does not respond or returns an error.
-    pub async fn one(&self, kind: &str, id: &str) -> anyhow::Result<Option<Value>> {
+    pub(crate) async fn one(&self, kind: &str, id: &str) -> anyhow::Result<Option<Value>> {
         let (status, response) = self.get(&format!("/{kind}/{id}")).await?;
         match status {
             StatusCode::NOT_FOUND => Ok(None),

@@ -1,6 +1,6 @@
 //! `skep import`. Queries Docker and needs no skep cluster.
 
-pub mod args;
+pub(crate) mod args;
 mod docker;
 
 use std::process::ExitCode;
@@ -16,7 +16,7 @@ use docker::Docker;
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn run(command: ImportCommand) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(command: ImportCommand) -> anyhow::Result<ExitCode> {
     match command {
         ImportCommand::Swarm(args) => swarm(args).await,
     }

@@ -29,7 +29,7 @@ pub(super) async fn run(client: &Client, job: String, detach: bool) -> anyhow::R
         job,
         ..Default::default()
     };
-    let started = client.api().call(rpc::RUN_JOB, &message).await?;
+    let started = client.call(rpc::RUN_JOB, &message).await?;
     if detach {
         output::line(&started.number.to_string())?;
         return Ok(ExitCode::SUCCESS);
@@ -76,11 +76,10 @@ async fn wait(
 ) -> anyhow::Result<wire::JobRun> {
     let request = wire::ListJobsRequest {
         job: started.job_id.clone(),
-        ..Default::default()
     };
     let (mut known, mut notice) = (BTreeSet::new(), String::new());
     loop {
-        let listed = client.api().call(rpc::LIST_JOBS, &request).await?;
+        let listed = client.call(rpc::LIST_JOBS, &request).await?;
         let run = listed
             .jobs
             .into_iter()

@@ -8,7 +8,7 @@ use crate::args::read;
 
 /// Arguments of `logs` commands.
 #[derive(Args, Debug)]
-pub struct LogsArgs {
+pub(crate) struct LogsArgs {
     /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "OBJECT")]
     pub objects: Vec<String>,
@@ -47,7 +47,7 @@ pub struct LogsArgs {
 
 /// The logging options of a container.
 #[derive(Args, Debug, Default)]
-pub struct LogDriverArgs {
+pub(crate) struct LogDriverArgs {
     /// Log driver: json-file, local, syslog, journald, gelf, fluentd or none [default: json-file with three files of 10 MiB].
     #[arg(long, value_name = "DRIVER")]
     pub log_driver: Option<String>,
@@ -62,7 +62,7 @@ impl LogDriverArgs {
     ///
     /// # Errors
     /// Fails if an option is not `NAME=VALUE`.
-    pub fn driver(&self, had: Option<LogDriver>) -> anyhow::Result<Option<LogDriver>> {
+    pub(crate) fn driver(&self, had: Option<LogDriver>) -> anyhow::Result<Option<LogDriver>> {
         if self.log_driver.is_none() && self.log_opt.is_empty() {
             return Ok(had);
         }

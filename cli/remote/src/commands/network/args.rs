@@ -7,13 +7,11 @@ use ipnet::Ipv4Net;
 use skep_proto::endpoint::Link;
 
 use crate::args::objects::{InspectArgs, ListArgs};
-#[doc(hidden)]
-pub use crate::compat::in_commands_network_args::*;
 use crate::output::Format;
 
 /// Subcommands of `skep network`.
 #[derive(Subcommand, Debug)]
-pub enum NetworkCommand {
+pub(crate) enum NetworkCommand {
     /// Create an overlay network, or a bridge on this node.
     Create(CreateArgs),
     /// Connect a standalone container to a bridge or an attachable overlay.
@@ -60,7 +58,7 @@ pub enum NetworkCommand {
 
 /// Arguments of `skep network inspect`.
 #[derive(Args, Debug)]
-pub struct NetworkInspectArgs {
+pub(crate) struct NetworkInspectArgs {
     /// The networks and the output format.
     #[command(flatten)]
     pub inspect: InspectArgs,
@@ -71,7 +69,7 @@ pub struct NetworkInspectArgs {
 
 /// Arguments of `skep network doctor`.
 #[derive(Args, Debug)]
-pub struct DoctorArgs {
+pub(crate) struct DoctorArgs {
     /// `table`, `json`, or a template such as `{{.Node}}`.
     #[arg(long, value_name = "FORMAT", default_value = "table")]
     pub format: Format,
@@ -79,7 +77,7 @@ pub struct DoctorArgs {
 
 /// Arguments of `skep network prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Only these networks: until=WHEN, `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
     #[arg(long, value_name = "FILTER")]
     pub filter: Vec<String>,
@@ -90,7 +88,7 @@ pub struct PruneArgs {
 
 /// Arguments of `skep network rm`.
 #[derive(Args, Debug)]
-pub struct RmArgs {
+pub(crate) struct RmArgs {
     /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "NETWORK")]
     pub networks: Vec<String>,
@@ -101,7 +99,7 @@ pub struct RmArgs {
 
 /// Arguments of `skep network create`.
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Network name.
     pub name: String,
     /// Network driver; overlay is for services, bridge for the standalone containers of this node, and auto is overlay in a
@@ -140,21 +138,13 @@ pub struct CreateArgs {
 
 /// Docker options that are parsed only to explain why they are rejected.
 #[derive(Args, Debug, Default)]
-pub struct UnsupportedArgs {
+pub(crate) struct UnsupportedArgs {
     /// Network scope; only swarm is supported.
     #[arg(long, hide = true, value_parser = ["swarm"])]
     pub scope: Option<String>,
     /// Not supported.
     #[arg(long, hide = true)]
     pub ipv6: bool,
-    /// Never set; see [`CreateArgs::ingress`].
-    #[doc(hidden)]
-    #[arg(skip)]
-    pub ingress: bool,
-    /// Never set; see [`CreateArgs::ip_range`].
-    #[doc(hidden)]
-    #[arg(skip)]
-    pub ip_range: Option<String>,
     /// Not supported.
     #[arg(long, hide = true)]
     pub aux_address: Vec<String>,
@@ -165,7 +155,7 @@ impl UnsupportedArgs {
     ///
     /// # Errors
     /// Fails with the reason and an alternative.
-    pub fn refuse(&self) -> anyhow::Result<()> {
+    pub(crate) fn refuse(&self) -> anyhow::Result<()> {
         for (typed, why) in [
             (
                 self.ipv6,

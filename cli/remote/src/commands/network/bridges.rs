@@ -12,13 +12,11 @@ use skep_proto::wire;
 use crate::commands::client::Client;
 use crate::output;
 
-/// Returns none from a remote cluster or a daemon of an earlier release.
+/// Returns none from a remote cluster.
 pub(super) async fn all(client: &Client) -> anyhow::Result<Vec<wire::NetworkEntry>> {
-    match client.api().query(rpc::LIST_BRIDGES).await {
+    match client.query(rpc::LIST_BRIDGES).await {
         Ok(response) => Ok(response.networks),
-        Err(error) if matches!(error.code, Code::FailedPrecondition | Code::Unimplemented) => {
-            Ok(Vec::new())
-        }
+        Err(error) if error.code == Code::FailedPrecondition => Ok(Vec::new()),
         Err(error) => Err(error.into()),
     }
 }
@@ -41,13 +39,12 @@ pub(super) async fn find(
 
 /// Whether the daemon is in no cluster. A remote client cannot ask, and always has one.
 pub(super) async fn is_alone(client: &Client) -> bool {
-    let status = client.api().query(rpc::STATUS).await;
+    let status = client.query(rpc::STATUS).await;
     status.is_ok_and(|it| it.state() == wire::LocalState::Inactive)
 }
 
 pub(super) async fn create(client: &Client, spec: &NetworkSpec) -> anyhow::Result<ExitCode> {
     let id = client
-        .api()
         .call(rpc::CREATE_BRIDGE, &wire::NetworkSpec::from(spec))
         .await?
         .id;
@@ -60,7 +57,7 @@ pub(super) async fn remove(client: &Client, reference: &str) -> anyhow::Result<(
         reference: reference.to_owned(),
         ..Default::default()
     };
-    client.api().call(rpc::REMOVE_BRIDGE, &request).await?;
+    client.call(rpc::REMOVE_BRIDGE, &request).await?;
     Ok(())
 }
 
@@ -74,7 +71,7 @@ pub(super) async fn connect(
         endpoint: Some(endpoint.into()),
         force: false,
     };
-    client.api().call(rpc::CONNECT_NETWORK, &request).await?;
+    client.call(rpc::CONNECT_NETWORK, &request).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -89,6 +86,6 @@ pub(super) async fn disconnect(
         endpoint: Some((&EndpointConfig::on(network)).into()),
         force,
     };
-    client.api().call(rpc::DISCONNECT_NETWORK, &request).await?;
+    client.call(rpc::DISCONNECT_NETWORK, &request).await?;
     Ok(ExitCode::SUCCESS)
 }

@@ -28,7 +28,7 @@ const VXLAN_OVERHEAD: u32 = 50;
 #[derive(Serialize, Debug, PartialEq, Eq)]
 struct Finding {
     node: String,
-    /// `ok`, `failed`, or `skipped` for a node of an older release.
+    /// `ok` or `failed`.
     state: &'static str,
     found: String,
     fix: Option<String>,
@@ -72,7 +72,7 @@ impl DataPath {
 
 /// Returns the response of each node, and the path that was tested.
 async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outcome>, DataPath)> {
-    let cluster = client.api().query(rpc::GET_CLUSTER);
+    let cluster = client.query(rpc::GET_CLUSTER);
     let spec: ClusterSpec =
         wire::message(cluster.await?.spec, "spec").context("invalid response")?;
     let data_path = DataPath {
@@ -97,7 +97,7 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outc
             };
             *result = match tokio::time::timeout(
                 PHASE_TIMEOUT,
-                client.api().once().call(rpc::DIAGNOSE_NETWORK, &request),
+                client.once().call(rpc::DIAGNOSE_NETWORK, &request),
             )
             .await
             {
@@ -185,12 +185,7 @@ fn findings((node, result): &Outcome, all: &[Outcome], data_path: DataPath) -> V
     let own = match result {
         Ok(own) => own,
         Err(error) => {
-            let state = if error.code == Code::Unimplemented {
-                "skipped"
-            } else {
-                FAILED
-            };
-            return vec![finding(state, format!("not checked: {error}"), None)];
+            return vec![finding(FAILED, format!("not checked: {error}"), None)];
         }
     };
     let mut problems: Vec<_> = own

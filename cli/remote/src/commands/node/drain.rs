@@ -59,7 +59,7 @@ pub(super) async fn warnings(
 ) -> anyhow::Result<Vec<String>> {
     let costs = maintenance::costs(client, node, wire::StopKind::Drain).await?;
     let mut warnings = cluster::drain_warnings(client, node).await;
-    for cost in costs.iter().flatten().filter(|cost| cost.kind != "volume") {
+    for cost in costs.iter().filter(|cost| cost.kind != "volume") {
         let waits = cost.effect() == wire::CostEffect::Wait && !force;
         warnings.push(format!(
             "{}: {}",
@@ -93,7 +93,7 @@ async fn drain(
     if args.move_volumes {
         // The tasks leave with their volumes, and without their other data.
         let costs = maintenance::costs(client, &reference, wire::StopKind::Drain).await?;
-        for cost in costs.iter().flatten().filter(|cost| cost.kind == "data") {
+        for cost in costs.iter().filter(|cost| cost.kind == "data") {
             output::notice(&format!("Warning: {}", cost.text));
         }
         moves::off_node(client, &reference).await?;
@@ -108,7 +108,7 @@ async fn drain(
         force: args.force,
         ..Default::default()
     };
-    client.api().call(rpc::DRAIN_NODE, &message).await?;
+    client.call(rpc::DRAIN_NODE, &message).await?;
     warnings.iter().for_each(|warning| output::notice(warning));
     if !args.wait {
         return Ok(ExitCode::SUCCESS);
@@ -133,11 +133,7 @@ async fn service_warning(client: &Client, service: ServiceId) -> Option<String> 
         reference: service.to_string(),
         rollout: Some(Request::NEWEST.into()),
     };
-    let mut stream = client
-        .api()
-        .stream(rpc::WATCH_SERVICE, &message)
-        .await
-        .ok()?;
+    let mut stream = client.stream(rpc::WATCH_SERVICE, &message).await.ok()?;
     let progress = stream.message().await.ok()??;
     let outcome = progress.outcome?;
     let is_about_tasks = matches!(
@@ -253,7 +249,7 @@ async fn tasks(
         nodes,
         ..Default::default()
     };
-    let response = match client.api().list_tasks(message).await {
+    let response = match client.list_tasks(message).await {
         Err(error) if error.code == Code::NotFound => return Ok(Vec::new()),
         response => response?,
     };

@@ -30,12 +30,10 @@ pub(super) async fn run(client: &Client, args: MaintainArgs) -> anyhow::Result<E
             step: wire::TurnStep::Cancel.into(),
             ..Default::default()
         };
-        client.api().call(rpc::ADVANCE_TURN, &request).await?;
+        client.call(rpc::ADVANCE_TURN, &request).await?;
         output::line(&args.node)?;
     } else {
         let turn = stop.take_turn(client, &node).await?;
-        let turn =
-            turn.context("not all managers support maintenance turns yet; upgrade them first")?;
         return tokio::select! {
             code = run_program(&turn, &args) => code,
             Ok(()) = interrupted() => bail!(
@@ -52,9 +50,7 @@ async fn run_program(turn: &Turn<'_>, args: &MaintainArgs) -> anyhow::Result<Exi
     let (program, arguments) = args.command.split_first().context("name a program")?;
     if args.reboot && !turn.detects_reboot {
         turn.cancel().await;
-        bail!(
-            "the managers would not notice a reboot of {node}; start or upgrade its daemon first"
-        );
+        bail!("the managers would not notice a reboot of {node}; start its daemon first");
     }
 
     let status = turn

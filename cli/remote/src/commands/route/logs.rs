@@ -70,7 +70,7 @@ async fn read(
 ) -> anyhow::Result<Vec<Line>> {
     let (mut lines, mut ends) = (Vec::new(), BTreeMap::new());
     loop {
-        let response = client.api().call(rpc::READ_ACCESS_LOGS, &*request).await?;
+        let response = client.call(rpc::READ_ACCESS_LOGS, &*request).await?;
         for warning in response.warnings {
             if warned.insert(warning.clone()) {
                 super::warn(&[warning]);

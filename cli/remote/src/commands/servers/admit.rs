@@ -84,7 +84,7 @@ pub(super) fn listen_address(advertise: SocketAddr) -> wire::Address {
 }
 
 pub(super) async fn tokens(manager: &Client) -> anyhow::Result<wire::JoinTokensAnswer> {
-    Ok(manager.api().query(rpc::JOIN_TOKENS).await?)
+    Ok(manager.query(rpc::JOIN_TOKENS).await?)
 }
 
 /// Joins a host unless it is a member, and waits until it is healthy.
@@ -103,7 +103,7 @@ async fn join(manager: &Client, host: &Host, address: SocketAddr) -> anyhow::Res
             availability: wire::Availability::Pause.into(),
             labels: [(JOINING.to_owned(), String::new())].into(),
         };
-        client.api().call(rpc::JOIN, &message).await?.node
+        client.call(rpc::JOIN, &message).await?.node
     };
     Ok(ready(manager, wire::id(&node, "node")?).await?.id)
 }
@@ -139,7 +139,6 @@ async fn withdraw(manager: &Client, host: &Host, id: NodeId) -> anyhow::Result<(
     }
     let daemon = host.connect().await?;
     daemon
-        .api()
         .call(rpc::LEAVE, &wire::LeaveRequest { force: false })
         .await?;
     node::remove(manager, &id.to_string(), true).await?;

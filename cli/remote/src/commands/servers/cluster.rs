@@ -8,7 +8,6 @@ use skep_deploy::query;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
-use skep_proto::task::{Task, TaskState};
 use skep_proto::wire;
 use tokio::time::Instant;
 
@@ -18,11 +17,11 @@ use crate::commands::node_lookup;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn entry(client: &Client) -> anyhow::Result<wire::ClusterEntry> {
-    Ok(client.api().query(rpc::GET_CLUSTER).await?)
+    Ok(client.query(rpc::GET_CLUSTER).await?)
 }
 
 pub(super) async fn status(client: &Client) -> anyhow::Result<wire::StatusAnswer> {
-    Ok(client.api().query(rpc::STATUS).await?)
+    Ok(client.query(rpc::STATUS).await?)
 }
 
 /// Checks a node, with whether the leader reaches it.
@@ -94,9 +93,4 @@ pub(super) async fn wait<T>(
             humantime::format_duration(timeout)
         ))
     })
-}
-
-/// Whether a task runs, and is to go on running.
-pub(super) fn is_running(task: &Task) -> bool {
-    task.desired == TaskState::Running && task.status.state == TaskState::Running
 }

@@ -296,6 +296,6 @@ async fn init(client: &Client, address: SocketAddr, spec: &ClusterSpec) -> anyho
         availability: wire::Availability::Active.into(),
         ..Default::default()
     };
-    client.api().call(rpc::INIT, &message).await?;
+    client.call(rpc::INIT, &message).await?;
     Ok(())
 }

@@ -12,15 +12,13 @@ use zeroize::Zeroizing;
 use super::args::RebootArgs;
 use super::host::{Login, Logins, all_pass};
 use super::machines::Machines;
-use super::{admit, cluster, older_managers};
+use super::{admit, cluster};
 use crate::commands::client::Client;
 use crate::commands::maintenance::{SSH_INTERVAL, Stop};
 use crate::commands::swarm::unlock;
 use crate::endpoint::TargetOptions;
 use crate::output;
 
-/// How long a node and the services must stay healthy. A task that fails just after its start must not let the next node go.
-const STABLE: Duration = Duration::from_secs(3);
 /// How long the overlay test is repeated. The node has had its time to become healthy by then.
 const OVERLAY_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -129,26 +127,22 @@ async fn log_in(
 impl Reboot {
     async fn one(&self, node: &Node, login: &Login) -> anyhow::Result<()> {
         let is_out_of_sight = self.is_out_of_sight(node).await?;
-        if let Some(turn) = self.stop.take_turn(&self.manager, node).await? {
-            login.say("rebooting");
-            // Another command may have rebooted the node while this one waited.
-            let started = match login.boot_id().await {
-                Ok(boot) => login.reboot().await.map(|()| boot),
-                Err(error) => Err(error),
-            };
-            if started.is_err() {
-                turn.cancel().await;
-            }
-            let boot = started?;
-            if is_out_of_sight || !turn.detects_reboot {
-                self.await_over_ssh(login, &boot).await?;
-                turn.finish().await?;
-            } else {
-                turn.wait().await?;
-            }
+        let turn = self.stop.take_turn(&self.manager, node).await?;
+        login.say("rebooting");
+        // Another command may have rebooted the node while this one waited.
+        let started = match login.boot_id().await {
+            Ok(boot) => login.reboot().await.map(|()| boot),
+            Err(error) => Err(error),
+        };
+        if started.is_err() {
+            turn.cancel().await;
+        }
+        let boot = started?;
+        if is_out_of_sight || !turn.detects_reboot {
+            self.await_over_ssh(login, &boot).await?;
+            turn.finish().await?;
         } else {
-            self.without_turn(node, login, &login.boot_id().await?)
-                .await?;
+            turn.wait().await?;
         }
 
         // A firewall rule or a route that was never saved is gone now, and the next node would lose it too.
@@ -162,30 +156,6 @@ impl Reboot {
         let is_host = self.manager.ssh().is_some()
             && cluster::status(&self.manager).await?.node == Some(node.id.to_bytes());
         Ok(is_host || node.manages() && !self.unlock_key.is_empty())
-    }
-
-    async fn without_turn(&self, node: &Node, login: &Login, boot: &str) -> anyhow::Result<()> {
-        let Stop { force, timeout, .. } = self.stop;
-        let failures = older_managers::evacuate(&self.manager, node.id, login, timeout).await?;
-        ensure!(
-            failures.is_empty() || force,
-            "it was not rebooted, because services would be down; to accept that, add --force:\n  {}",
-            failures.join("\n  ")
-        );
-        for failure in failures {
-            login.say(&format!("warning: {failure}"));
-        }
-        let before = older_managers::running_tasks(&self.manager).await?;
-
-        self.stop.check_without_turn(&self.manager, node).await?;
-        login.say("rebooting");
-        login.reboot().await?;
-        self.await_over_ssh(login, boot).await?;
-        cluster::wait(timeout, STABLE, async || {
-            cluster::healthy_node(&self.manager, node.id).await?;
-            older_managers::check_services(&self.manager, &before).await
-        })
-        .await
     }
 
     /// Waits for the machine, with few enough logins for a rate limit, and then for its daemon over that connection.
@@ -210,7 +180,6 @@ impl Reboot {
         if status.state() == wire::LocalState::Locked {
             let key = self.unlock_key.to_string();
             client
-                .api()
                 .call(rpc::UNLOCK, &wire::UnlockRequest { key })
                 .await?;
         }

@@ -11,9 +11,9 @@ use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire::{self, WireId};
 
 use super::args::UninstallNodeArgs;
+use super::cluster;
 use super::host::{Login, Logins};
 use super::machines::Machines;
-use super::{cluster, older_managers};
 use crate::commands::client::{Client, ssh};
 use crate::commands::maintenance::{self, Stop};
 use crate::commands::node;
@@ -104,10 +104,7 @@ async fn forget(manager: &Client, machines: &Machines, id: NodeId) -> anyhow::Re
     let forgotten = node::remove(manager, &id.to_string(), true).await;
     forgotten
         .with_context(|| format!("skep is uninstalled; remove the node with: skep node rm {id}"))?;
-    warnings
-        .iter()
-        .flatten()
-        .for_each(|text| output::notice(text));
+    warnings.iter().for_each(|text| output::notice(text));
     machines.forget(id)?;
     machines.learn_managers(manager).await;
     Ok(())
@@ -121,7 +118,7 @@ async fn check_plan(
     args: &UninstallNodeArgs,
 ) -> anyhow::Result<()> {
     let costs = maintenance::costs(manager, &node.id.to_string(), wire::StopKind::Removal).await?;
-    for cost in costs.iter().flatten() {
+    for cost in &costs {
         let is_accepted = args.force || args.move_volumes;
         ensure!(
             !maintenance::refuses(cost, is_accepted),
@@ -130,9 +127,23 @@ async fn check_plan(
     }
 
     // Such a cost that does not refuse says that the node has not answered the managers.
-    if costs.is_none_or(|costs| costs.iter().any(|cost| cost.kind == "container")) {
-        older_managers::check_no_standalone(login).await?;
+    if costs.iter().any(|cost| cost.kind == "container") {
+        check_no_standalone(login).await?;
     }
+    Ok(())
+}
+
+/// No drain stops them, and they would keep skep from being uninstalled.
+async fn check_no_standalone(login: &Login) -> anyhow::Result<()> {
+    let daemon = login.connect_installed().await?;
+    let mut running = crate::node::running(&daemon).await?;
+    running.retain(|container| container.standalone.is_some());
+    let names = Vec::from_iter(running.into_iter().map(|container| container.name));
+    ensure!(
+        names.is_empty(),
+        "{login} runs standalone containers; stop them with: skep -H ssh://{login} stop {}",
+        names.join(" ")
+    );
     Ok(())
 }
 
@@ -172,6 +183,7 @@ async fn drain(
         timeout: args.timeout,
         move_volumes: args.move_volumes,
         force: args.force,
+        plan: false,
     };
     let code = node::drain::without_output(manager, drain).await?;
     ensure!(code == ExitCode::SUCCESS, "it is not drained yet");
@@ -200,7 +212,6 @@ async fn leave(manager: &Client, login: &Login, node: &Node) -> anyhow::Result<(
 
     login.say("leaving the cluster");
     daemon
-        .api()
         .call(rpc::LEAVE, &wire::LeaveRequest { force: false })
         .await?;
     Ok(())

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
-use skep_deploy::client::feature_level;
 use skep_deploy::query;
-use skep_proto::node::{Node, NodeState};
+use skep_proto::level::MINIMUM_VERSION;
+use skep_proto::node::{Node, NodeDescription, NodeState};
 use skep_proto::wire::{self, WireId};
 use tokio::time::Instant;
 use zeroize::Zeroizing;
@@ -110,7 +110,7 @@ pub(super) async fn run(
             )
         })?;
     }
-    let level = feature_level(&upgrade.manager).await?;
+    let level = cluster::entry(&upgrade.manager).await?.feature_level;
     Ok(output::line(&format!(
         "Upgraded {count} of {} nodes. The cluster's feature level is {level}.",
         hosts.len()
@@ -165,10 +165,10 @@ impl<'a> Upgrade<'a> {
             .context("name a manager too; it is skipped if it runs this binary")?
             .0
             .clone();
-        let (mut others, level) = (
-            query::nodes(&manager).await?,
-            feature_level(&manager).await?,
-        );
+        let mut others = query::nodes(&manager).await?;
+        require_supported(others.iter().map(|(node, _)| &node.description))?;
+
+        let level = cluster::entry(&manager).await?.feature_level;
         let members = hosts.iter().zip(daemons).map(|(host, (client, status))| {
             let index = others
                 .iter()
@@ -255,7 +255,6 @@ impl<'a> Upgrade<'a> {
                 let key = self.unlock_key.to_string();
                 member
                     .client
-                    .api()
                     .call(rpc::UNLOCK, &wire::UnlockRequest { key })
                     .await?;
             }
@@ -319,6 +318,30 @@ impl<'a> Upgrade<'a> {
     }
 }
 
+/// Fails if a node runs a release that cannot be in one cluster with this one. A node that is down or not named counts too: the
+/// upgraded managers would refuse it.
+fn require_supported<'a>(nodes: impl Iterator<Item = &'a NodeDescription>) -> anyhow::Result<()> {
+    let mut too_old = Vec::new();
+    for node in nodes.filter(|node| !node.is_supported()) {
+        let version = if node.engine.is_empty() {
+            "version unknown"
+        } else {
+            &node.engine
+        };
+        too_old.push(format!("{} ({version})", node.hostname));
+    }
+    too_old.sort();
+
+    ensure!(
+        too_old.is_empty(),
+        "nothing was changed, because these nodes run a release before {MINIMUM_VERSION}: {}\n\
+         Upgrade the cluster to {MINIMUM_VERSION} first, with that release's `skep swarm upgrade`. Remove a node that is \
+         gone for good with: skep node rm NODE",
+        too_old.join(", ")
+    );
+    Ok(())
+}
+
 async fn connect(host: &Host) -> anyhow::Result<(Client, wire::StatusAnswer)> {
     let report = &host.report;
     ensure!(
@@ -352,7 +375,7 @@ impl Levels {
             managers.map(|entry| entry.0.description.level).min()
         };
         Ok(Self {
-            cluster: feature_level(manager).await?,
+            cluster: cluster::entry(manager).await?.feature_level,
             own: lowest(true),
             others: lowest(false),
         })
@@ -367,25 +390,55 @@ impl Levels {
 
 #[cfg(test)]
 mod tests {
+    use skep_proto::level::{KNOWN, MINIMUM};
+
     use super::*;
+
+    #[test]
+    fn nodes_below_the_minimum_level_are_named_with_the_step_to_take() {
+        let node = |hostname: &str, engine: &str, level| NodeDescription {
+            hostname: hostname.to_owned(),
+            engine: engine.to_owned(),
+            level,
+            ..NodeDescription::default()
+        };
+        let nodes = [
+            node("new", "0.5.0", KNOWN),
+            node("previous", "0.4.0", MINIMUM),
+            node("silent", "", 0),
+            node("old", "0.3.0", MINIMUM - 1),
+        ];
+        require_supported(nodes[..2].iter()).unwrap();
+
+        let error = require_supported(nodes.iter()).unwrap_err().to_string();
+        let (found, step) = error.split_once('\n').unwrap();
+        assert!(
+            found.ends_with(": old (0.3.0), silent (version unknown)"),
+            "{error}"
+        );
+        assert!(
+            step.contains("to 0.4.0 first, with that release's `skep swarm upgrade`"),
+            "{error}"
+        );
+    }
 
     #[test]
     fn no_binary_is_restored_once_the_level_can_rise() {
         for (cluster, own, others, allowed) in [
-            (6, Some(7), Some(6), true),
-            (6, Some(6), Some(7), true),
-            (6, Some(7), Some(7), false),
-            (6, Some(7), None, false),
-            (6, None, Some(7), false),
-            (7, None, Some(7), false),
+            (9, Some(10), Some(9), true),
+            (9, Some(9), Some(10), true),
+            (9, Some(10), Some(10), false),
+            (9, Some(10), None, false),
+            (9, None, Some(10), false),
+            (10, None, Some(10), false),
         ] {
             let levels = Levels {
                 cluster,
                 own,
                 others,
             };
-            assert_eq!(levels.allow_return(6, 7), allowed, "{levels:?}");
-            assert!(levels.allow_return(7, 7));
+            assert_eq!(levels.allow_return(9, 10), allowed, "{levels:?}");
+            assert!(levels.allow_return(10, 10));
         }
     }
 }

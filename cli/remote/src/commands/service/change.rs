@@ -31,6 +31,7 @@ pub(super) fn changed(
         new.mode = change_placement::scaled(&spec.name, spec.mode, replicas)?;
     }
     change_labels(&mut new.labels, &args.label_add, &args.label_rm)?;
+    args.options.labels.apply(&mut new.labels);
     change_ports(&mut new.ports, args);
     change_container(&mut new.task.container, args)?;
     change_task(&mut new.task, args, networks);
@@ -80,12 +81,12 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
         spec.args = text.0.clone();
     }
     change_env(&mut spec.env, args);
-    change_container::change(spec, &args.container);
     change_labels(
         &mut spec.labels,
         &args.container_label_add,
         &args.container_label_rm,
     )?;
+    change_container::change(spec, &args.container);
     if let Some(typed) = args.stop_signal {
         spec.stop_signal = typed.0;
     }

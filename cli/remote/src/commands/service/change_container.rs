@@ -3,7 +3,6 @@
 use skep_proto::spec::{ContainerSpec, Privileges};
 
 use super::args::UpdateContainerArgs;
-use super::container::secure;
 use crate::args::read::container::RESET_CAPABILITIES;
 
 /// Applies the flags to `spec`.
@@ -32,6 +31,7 @@ pub(super) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs) {
         &args.dns_option_rm,
     );
     change_privileges(&mut spec.privileges, args);
+    args.security.apply(spec);
     spec.ulimits.retain(|limit| {
         let anew = args.ulimit_add.iter().any(|it| it.name == limit.name);
         !anew && !args.ulimit_rm.contains(&limit.name)
@@ -56,7 +56,6 @@ fn change_privileges(privileges: &mut Privileges, args: &UpdateContainerArgs) {
     list(&mut privileges.cap_add, &add, &drop);
     list(&mut privileges.cap_drop, &drop, &add);
     privileges.privileged = args.privileged.unwrap_or(privileges.privileged);
-    secure(privileges, &args.security_opt);
     privileges.devices.retain(|device| {
         let anew = args.device_add.iter().any(|it| it.target == device.target);
         !anew && !args.device_rm.contains(&device.target)

@@ -2,13 +2,13 @@ use clap::Parser;
 use skep_proto::spec::{FailureAction, Mode, UpdateOrder};
 
 use super::*;
-use crate::commands::grammar::{Cli, Command};
+use crate::commands::grammar::{CommandLine, RootCommand};
 use crate::commands::service::args::ServiceCommand;
 
 fn typed(words: &[&str]) -> UpdateArgs {
     let words = [&["skep", "service", "update", "web"], words].concat();
-    match Cli::try_parse_from(words).unwrap().command {
-        Command::Service(ServiceCommand::Update(args)) => *args,
+    match CommandLine::try_parse_from(words).unwrap().command {
+        RootCommand::Service(ServiceCommand::Update(args)) => *args,
         other => panic!("{other:?}"),
     }
 }

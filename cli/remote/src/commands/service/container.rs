@@ -5,7 +5,7 @@ use skep_proto::limits::INPUT_FILE;
 use skep_proto::spec::{ContainerSpec, DnsConfig, Privileges};
 
 use super::args::ContainerArgs;
-use crate::args::read::container::{Security, env_file};
+use crate::args::read::container::env_file;
 use crate::output;
 use skep_fs::input;
 
@@ -38,16 +38,17 @@ fn lines_with_open_quote(text: &str) -> impl Iterator<Item = usize> {
     })
 }
 
-/// Applies the flags to `spec`, which already has the `--env` variables.
+/// Applies the flags to `spec`, which already has the `--env` variables and its labels.
 ///
 /// # Errors
 /// Fails if an environment file cannot be read.
-pub fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
+pub(crate) fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()> {
     let entries = read_entries("--env-file", &args.env_file)?.into_iter();
     let mut env: Vec<String> = entries.filter_map(with_value).collect();
     env.append(&mut spec.env);
     spec.env = env;
     spec.privileges = privileges(&args);
+    args.security.apply(spec);
     spec.groups = args.group;
     spec.read_only = args.read_only;
     spec.init = args.init;
@@ -64,7 +65,7 @@ pub fn fill(args: ContainerArgs, spec: &mut ContainerSpec) -> anyhow::Result<()>
 }
 
 /// As in Docker, a bare name takes its value from this environment, and is omitted if unset.
-pub fn with_value(entry: String) -> Option<String> {
+pub(crate) fn with_value(entry: String) -> Option<String> {
     if entry.contains('=') {
         return Some(entry);
     }
@@ -73,25 +74,12 @@ pub fn with_value(entry: String) -> Option<String> {
 }
 
 fn privileges(args: &ContainerArgs) -> Privileges {
-    let mut privileges = Privileges {
+    Privileges {
         cap_add: args.cap_add.clone(),
         cap_drop: args.cap_drop.clone(),
         privileged: args.privileged,
         devices: args.device.clone(),
         ..Privileges::default()
-    };
-    secure(&mut privileges, &args.security_opt);
-    privileges
-}
-
-/// Applies `--security-opt` values to `privileges`; the last value wins.
-pub(super) fn secure(privileges: &mut Privileges, options: &[Security]) {
-    for option in options {
-        match option {
-            Security::NoNewPrivileges(kept) => privileges.no_new_privileges = *kept,
-            Security::Seccomp(policy) => privileges.seccomp = *policy,
-            Security::Unlabelled => {}
-        }
     }
 }
 

@@ -5,7 +5,7 @@ use skep_proto::spec::{MountSource, Seccomp};
 use skep_proto::validate;
 
 use super::*;
-use crate::commands::grammar::{Cli, Command};
+use crate::commands::grammar::{CommandLine, RootCommand};
 use crate::commands::service::args::ServiceCommand;
 use crate::commands::service::create::build_spec;
 use crate::commands::service::files::Files;
@@ -15,7 +15,8 @@ fn typed(words: &[&str]) -> ContainerSpec {
         .iter()
         .chain(words)
         .chain(&["app"]);
-    let Command::Service(ServiceCommand::Create(args)) = Cli::try_parse_from(line).unwrap().command
+    let RootCommand::Service(ServiceCommand::Create(args)) =
+        CommandLine::try_parse_from(line).unwrap().command
     else {
         panic!("another command")
     };
@@ -122,8 +123,8 @@ fn host_flag_takes_a_daemon_address_or_a_hosts_entry() {
         "db:10.0.0.9",
         "app",
     ];
-    let cli = Cli::try_parse_from(line).unwrap();
-    assert_eq!(cli.host.as_deref(), Some("unix:///x"));
+    let cli = CommandLine::try_parse_from(line).unwrap();
+    assert_eq!(cli.global.host.as_deref(), Some("unix:///x"));
 }
 
 #[test]

@@ -25,10 +25,6 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     let (wait, why, origin) = (args.wait, args.reason.clone(), args.origin.clone());
     let registry_auth = for_image(args.image(), &origin)?;
     let spec = spec(client, args).await?;
-    for feature in spec.required_features() {
-        crate::commands::client::require_cluster_feature(client, feature).await?;
-    }
-    skep_deploy::client::require_options(client, &spec).await?;
     let spec = wire::ServiceSpec::from(&spec);
     let message = wire::CreateServiceRequest {
         keep_platforms: false,
@@ -39,7 +35,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
         why: why.unwrap_or_default(),
         ..Default::default()
     };
-    let response = client.api().call(rpc::CREATE_SERVICE, &message).await?;
+    let response = client.call(rpc::CREATE_SERVICE, &message).await?;
     for warning in &response.warnings {
         output::notice(&format!("Warning: {warning}"));
     }
@@ -70,6 +66,7 @@ pub(super) fn build_spec(
     let name = args.name.clone().unwrap_or_else(random_name);
     let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new(args.image())));
     spec.labels = labels(&args.label)?;
+    args.options.labels.apply(&mut spec.labels);
     spec.ports = args.publish.concat();
     spec.mode = args.placement.mode()?;
     SharedOptions::of_create(&args).apply(&mut spec)?;

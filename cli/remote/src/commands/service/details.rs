@@ -13,7 +13,7 @@ use crate::commands::rows::{ServiceRow, time};
 
 /// The details of a service, for `inspect`.
 #[derive(Serialize, Debug)]
-pub struct ServiceDetails {
+pub(crate) struct ServiceDetails {
     /// The fields that lists show.
     #[serde(flatten)]
     pub row: ServiceRow,
@@ -42,7 +42,7 @@ impl ServiceDetails {
     ///
     /// # Errors
     /// Fails if the entry is malformed.
-    pub fn read(entry: wire::ServiceEntry, names: &NetworkNames) -> anyhow::Result<Self> {
+    pub(crate) fn read(entry: wire::ServiceEntry, names: &NetworkNames) -> anyhow::Result<Self> {
         let service = Service::try_from(
             entry
                 .service

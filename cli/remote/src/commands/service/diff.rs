@@ -7,7 +7,11 @@ use super::options::{CliOption, typed};
 
 /// Returns a line for each changed option: `image: old -> new`, or `+ env A=1` and `- env A=1` for added and removed
 /// values.
-pub fn differences(old: &ServiceSpec, new: &ServiceSpec, names: &NetworkNames) -> Vec<String> {
+pub(crate) fn differences(
+    old: &ServiceSpec,
+    new: &ServiceSpec,
+    names: &NetworkNames,
+) -> Vec<String> {
     let (before, after) = (typed(old, names), typed(new, names));
     let gone: Vec<&CliOption> = before.iter().filter(|it| !after.contains(it)).collect();
     let come: Vec<&CliOption> = after.iter().filter(|it| !before.contains(it)).collect();

@@ -13,7 +13,7 @@ use crate::commands::file;
 
 /// The resolved secrets and configs of a service.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Files {
+pub(crate) struct Files {
     /// Secrets.
     pub secrets: Vec<FileUse<SecretId>>,
     /// Configs.
@@ -24,7 +24,7 @@ pub struct Files {
 ///
 /// # Errors
 /// Fails if one does not exist; the error suggests similar names.
-pub async fn find(
+pub(crate) async fn find(
     client: &Client,
     secrets: &[FileOptions],
     configs: &[FileOptions],
@@ -74,7 +74,7 @@ pub(super) fn used<I>(kind: FileKind, id: I, options: &FileOptions) -> FileUse<I
 }
 
 /// Removes and adds secrets and configs; an added one replaces any with the same target.
-pub fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs, added: Files) {
+pub(crate) fn change(spec: &mut ContainerSpec, args: &UpdateContainerArgs, added: Files) {
     exchange(
         FileKind::Secret,
         &mut spec.secrets,

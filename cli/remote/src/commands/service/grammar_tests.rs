@@ -3,6 +3,7 @@
 use clap::{ArgAction, CommandFactory, Parser};
 use skep_proto::file::FileKind;
 use skep_proto::ids::{ConfigId, NetworkId, SecretId};
+use skep_proto::option;
 use skep_proto::spec::{IoControl, NetworkUse, ServiceSpec};
 
 use super::args::{CreateArgs, ServiceCommand, UpdateArgs};
@@ -14,7 +15,7 @@ use super::options::typed;
 use crate::args::read::NetworkArg;
 use crate::args::read::container::command;
 use crate::args::read::file::FileOptions;
-use crate::commands::grammar::{Cli, Command};
+use crate::commands::grammar::{CommandLine, RootCommand};
 
 /// What create has and update has not, and why.
 const NOT_IN_UPDATE: &[(&str, &str)] = &[
@@ -163,17 +164,21 @@ fn option_of(word: &str) -> &str {
 }
 
 fn grammar(verb: &str) -> clap::Command {
-    let cli = Cli::command();
+    let cli = CommandLine::command();
     let service = cli.find_subcommand("service").unwrap();
     service.find_subcommand(verb).unwrap().clone()
 }
 
+/// The flags of a command, without the service options, which both commands generate from one table.
 fn options(verb: &str) -> Vec<(String, ArgAction)> {
     let grammar = grammar(verb);
     let shown = grammar.get_arguments().filter(|arg| !arg.is_hide_set());
     let named =
         shown.filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.get_action().clone())));
-    named.filter(|(name, _)| name != "help").collect()
+    let is_generated = |name: &str| option::ALL.iter().any(|option| option.flag == name);
+    named
+        .filter(|(name, _)| name != "help" && !is_generated(name))
+        .collect()
 }
 
 fn created(words: &[String]) -> ServiceSpec {
@@ -184,7 +189,8 @@ fn created(words: &[String]) -> ServiceSpec {
 }
 
 fn made(line: Vec<String>) -> ServiceSpec {
-    let Command::Service(ServiceCommand::Create(args)) = Cli::try_parse_from(line).unwrap().command
+    let RootCommand::Service(ServiceCommand::Create(args)) =
+        CommandLine::try_parse_from(line).unwrap().command
     else {
         panic!("another command")
     };
@@ -199,7 +205,8 @@ fn made(line: Vec<String>) -> ServiceSpec {
 fn updated(spec: &ServiceSpec, words: &[String]) -> ServiceSpec {
     let mut line = command("skep service update web").unwrap().0;
     line.extend(words.iter().cloned());
-    let Command::Service(ServiceCommand::Update(args)) = Cli::try_parse_from(line).unwrap().command
+    let RootCommand::Service(ServiceCommand::Update(args)) =
+        CommandLine::try_parse_from(line).unwrap().command
     else {
         panic!("another command")
     };
@@ -318,7 +325,7 @@ fn a_health_check_is_disabled_and_any_of_its_options_enables_it() {
     let on = updated(&off, &words("--health-retries=4"));
     assert_eq!(on, created(&words("--health-retries=4")));
     let line = words("skep service update web --no-healthcheck --health-retries=4");
-    assert!(Cli::try_parse_from(line).is_err());
+    assert!(CommandLine::try_parse_from(line).is_err());
 }
 
 #[test]
@@ -331,7 +338,7 @@ fn arguments_after_the_image_go_to_the_program() {
     let program = ["-p", "5222", "--name", "n1", "--user=root", "--", "-d"];
     assert_eq!(container.args, program);
     let unknown = command("skep service create --nmae=bus nats:2").unwrap().0;
-    assert!(Cli::try_parse_from(unknown).is_err());
+    assert!(CommandLine::try_parse_from(unknown).is_err());
 }
 
 #[test]
@@ -371,8 +378,9 @@ fn each_rm_option_takes_what_its_add_option_takes() {
 
 #[test]
 fn a_rollback_refuses_options_that_it_would_drop() {
-    let parse =
-        |word: &str| Cli::try_parse_from(["skep", "service", "update", "web", "--rollback", word]);
+    let parse = |word: &str| {
+        CommandLine::try_parse_from(["skep", "service", "update", "web", "--rollback", word])
+    };
     let changes = SAME.lines().filter_map(|line| line.split(" => ").nth(1));
     let changes: Vec<String> = changes.map(|it| command(it).unwrap().0.remove(0)).collect();
     let changes = changes.iter().map(String::as_str);
@@ -399,4 +407,25 @@ fn a_rollback_refuses_options_that_it_would_drop() {
     ] {
         parse(word).unwrap();
     }
+}
+
+#[test]
+fn service_options_and_profiles_become_labels() {
+    let words = |line: &str| command(line).unwrap().0;
+    let spec = created(&words(
+        "--on-volume-loss wait --priority -1 --affinity with=a --affinity away=b --security-opt apparmor=own",
+    ));
+    assert_eq!(spec.labels["skep.on-volume-loss"], "wait");
+    assert_eq!(spec.labels["skep.priority"], "-1");
+    assert_eq!(spec.labels["skep.affinity"], "with=a;away=b");
+    assert_eq!(spec.task.container.labels["skep.apparmor"], "own");
+
+    let spec = updated(
+        &spec,
+        &words("--on-volume-loss auto --priority 2 --security-opt apparmor="),
+    );
+    assert!(!spec.labels.contains_key("skep.on-volume-loss"));
+    assert_eq!(spec.labels["skep.priority"], "2");
+    assert_eq!(spec.labels["skep.affinity"], "with=a;away=b");
+    assert!(spec.task.container.labels.is_empty());
 }

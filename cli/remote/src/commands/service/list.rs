@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use serde::Serialize;
 use skep_client::Code;
 use skep_proto::wire;
 
@@ -11,26 +10,17 @@ use crate::commands::client::Client;
 use crate::commands::rows::ServiceRow;
 use crate::output::{self, Column, Format, ListLayout};
 
-/// A service in a list. [`ServiceRow`] is released and cannot grow.
-#[derive(Serialize, Debug)]
-struct Row {
-    #[serde(flatten)]
-    service: ServiceRow,
-    /// The name of its worst problem, or a word such as `running`.
-    status: String,
-}
-
-const ID: Column<Row> = ("ID", |row, width| width.id(&row.service.id));
-const NAME: Column<Row> = ("NAME", |row, _| row.service.name.clone());
-const MODE: Column<Row> = ("MODE", |row, _| row.service.mode.clone());
-const REPLICAS: Column<Row> = ("REPLICAS", |row, _| replicas(&row.service));
-const STATUS: Column<Row> = ("STATUS", |row, _| row.status.clone());
-const IMAGE: Column<Row> = ("IMAGE", |row, _| row.service.image.clone());
-const PORTS: Column<Row> = ("PORTS", |row, _| output::ports::joined(&row.service.ports));
+const ID: Column<ServiceRow> = ("ID", |row, width| width.id(&row.id));
+const NAME: Column<ServiceRow> = ("NAME", |row, _| row.name.clone());
+const MODE: Column<ServiceRow> = ("MODE", |row, _| row.mode.clone());
+const REPLICAS: Column<ServiceRow> = ("REPLICAS", |row, _| replicas(row));
+const STATUS: Column<ServiceRow> = ("STATUS", |row, _| row.status.clone());
+const IMAGE: Column<ServiceRow> = ("IMAGE", |row, _| row.image.clone());
+const PORTS: Column<ServiceRow> = ("PORTS", |row, _| output::ports::joined(&row.ports));
 
 /// Scripts count the columns in a pipe.
-const RELEASED_COLUMNS: &[Column<Row>] = &[ID, NAME, MODE, REPLICAS, IMAGE, PORTS];
-const TERMINAL_COLUMNS: &[Column<Row>] = &[ID, NAME, MODE, REPLICAS, STATUS, IMAGE, PORTS];
+const PIPE_COLUMNS: &[Column<ServiceRow>] = &[ID, NAME, MODE, REPLICAS, IMAGE, PORTS];
+const TERMINAL_COLUMNS: &[Column<ServiceRow>] = &[ID, NAME, MODE, REPLICAS, STATUS, IMAGE, PORTS];
 
 fn replicas(row: &ServiceRow) -> String {
     let mut now = format!("{}/{}", row.running, row.desired);
@@ -64,32 +54,27 @@ pub(in crate::commands) async fn print(
 
     let mut rows = Vec::new();
     for entry in entries {
-        let service = ServiceRow::read(entry)?;
-        let status = statuses
-            .remove(&service.id)
+        let mut row = ServiceRow::read(entry)?;
+        row.status = statuses
+            .remove(&row.id)
             .unwrap_or_else(|| "unknown".to_owned());
-        rows.push(Row { service, status });
+        rows.push(row);
     }
-    rows.sort_by(|one, other| one.service.name.cmp(&other.service.name));
+    rows.sort_by(|one, other| one.name.cmp(&other.name));
 
     let columns = if is_for_terminal {
         TERMINAL_COLUMNS
     } else {
-        RELEASED_COLUMNS
+        PIPE_COLUMNS
     };
-    output::list(
-        &rows,
-        ListLayout::from(columns),
-        |row| &row.service.id,
-        args,
-    )
+    output::list(&rows, ListLayout::from(columns), |row| &row.id, args)
 }
 
-/// Returns the statuses by service ID. The list is of use without them, as from a manager of an older release or with a stack token.
+/// Returns the statuses by service ID. The list is of use without them, as with a stack token.
 async fn statuses(client: &Client) -> BTreeMap<String, String> {
-    match client.api().cluster_status(true).await {
+    match client.cluster_status(true).await {
         Ok(response) if response.has_quorum => return response.service_statuses,
-        Err(error) if !matches!(error.code, Code::Unimplemented | Code::PermissionDenied) => {
+        Err(error) if error.code != Code::PermissionDenied => {
             output::notice(&format!("Warning: the statuses are not known: {error}"));
         }
         _ => {}

@@ -1,6 +1,6 @@
 //! `skep service`.
 
-pub mod args;
+pub(crate) mod args;
 mod change;
 mod change_container;
 mod change_placement;
@@ -8,7 +8,7 @@ pub(super) mod container;
 mod create;
 mod details;
 mod diff;
-pub mod files;
+pub(crate) mod files;
 #[cfg(test)]
 mod grammar_tests;
 pub(super) mod list;
@@ -39,54 +39,47 @@ use super::user::current_user;
 use super::{docker, logs, task, watch};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Format};
-use args::{PsArgs, ScaleArgs, ServiceSubcommand};
+use args::{PsArgs, ScaleArgs, ServiceCommand};
 
-pub use crate::compat::commands::run_service as run;
-#[doc(hidden)]
-pub use crate::compat::in_commands_service::*;
-pub use details::ServiceDetails;
-pub use diff::differences;
-pub use networks::NetworkNames;
-pub use options::typed;
-pub use update::rollback;
+pub(crate) use details::ServiceDetails;
+pub(crate) use diff::differences;
+pub(crate) use networks::NetworkNames;
+pub(crate) use update::rollback;
 
 /// Runs a `skep service` command.
-pub(crate) async fn execute(
-    client: &Client,
-    command: ServiceSubcommand,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: ServiceCommand) -> anyhow::Result<ExitCode> {
     match command {
-        ServiceSubcommand::Create(args) => create::run(client, args.into_args()).await,
-        ServiceSubcommand::Ls(args) => ls(client, args).await,
-        ServiceSubcommand::Ps { args, naming } => ps(client, args, naming.into()).await,
-        ServiceSubcommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
-        ServiceSubcommand::Run(args) => run_once::run(client, args).await,
-        ServiceSubcommand::PortForward(args) => port_forward::run(client, args).await,
-        ServiceSubcommand::Stats(args) => stats::run(client, args).await,
-        ServiceSubcommand::Inspect(args) => inspect(client, args).await,
-        ServiceSubcommand::Update(args) => update::run(client, args.into_args()).await,
-        ServiceSubcommand::Rollback(args) => rollback(client, args).await,
-        ServiceSubcommand::Scale(args) => scale(client, args).await,
-        ServiceSubcommand::Rebalance(args) => rebalance::run(client, args).await,
-        ServiceSubcommand::Rm(args) => rm(client, args).await,
+        ServiceCommand::Create(args) => create::run(client, *args).await,
+        ServiceCommand::Ls(args) => ls(client, args).await,
+        ServiceCommand::Ps(args) => ps(client, args).await,
+        ServiceCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
+        ServiceCommand::Run(args) => run_once::run(client, args).await,
+        ServiceCommand::PortForward(args) => port_forward::run(client, args).await,
+        ServiceCommand::Stats(args) => stats::run(client, args).await,
+        ServiceCommand::Inspect(args) => inspect(client, args).await,
+        ServiceCommand::Update(args) => update::run(client, *args).await,
+        ServiceCommand::Rollback(args) => rollback(client, args).await,
+        ServiceCommand::Scale(args) => scale(client, args).await,
+        ServiceCommand::Rebalance(args) => rebalance::run(client, args).await,
+        ServiceCommand::Rm(args) => rm(client, args).await,
     }
 }
 
 async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = client.api().list_services(Default::default()).await?;
+    let response = client.list_services(Default::default()).await?;
     list::print(client, response.services, &args).await?;
     Ok(ExitCode::SUCCESS)
 }
 
-async fn ps(client: &Client, args: PsArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
-    task::list_with(
+async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
+    task::list(
         client,
         wire::ListTasksRequest {
             services: args.services,
             ..Default::default()
         },
         &args.list,
-        naming,
+        args.naming.into(),
     )
     .await
 }
@@ -133,7 +126,7 @@ async fn scale(client: &Client, args: ScaleArgs) -> anyhow::Result<ExitCode> {
             by: current_user(),
             ..Default::default()
         };
-        let response = client.api().call(rpc::UPDATE_SERVICE, &message).await?;
+        let response = client.call(rpc::UPDATE_SERVICE, &message).await?;
         update::warn(&response);
         output::line(&format!("{} scaled to {replicas}", service.spec.name))?;
         scaled.push((service.id, response.revision));
@@ -165,7 +158,7 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
                 reference: reference.clone(),
                 ..Default::default()
             };
-            let removed = client.api().call(rpc::REMOVE_SERVICE, &message).await;
+            let removed = client.call(rpc::REMOVE_SERVICE, &message).await;
             let went =
                 |(id, name): &(String, String)| id.starts_with(&reference) || *name == reference;
             match removed {

@@ -12,14 +12,14 @@ use crate::commands::client::Client;
 
 /// Network names by ID. A network without an entry is shown by its ID.
 #[derive(Default, Debug)]
-pub struct NetworkNames(BTreeMap<NetworkId, String>);
+pub(crate) struct NetworkNames(BTreeMap<NetworkId, String>);
 
 impl NetworkNames {
     /// Fetches the names of the networks in `specs`, skipping those that are removed or that the token may not read.
     ///
     /// # Errors
     /// Fails if the cluster does not respond.
-    pub async fn of<'a>(
+    pub(crate) async fn of<'a>(
         client: &Client,
         specs: impl IntoIterator<Item = &'a ServiceSpec>,
     ) -> anyhow::Result<Self> {
@@ -37,7 +37,7 @@ impl NetworkNames {
     }
 
     /// Returns the network's name, or its ID if the name is unknown.
-    pub fn name(&self, network: NetworkId) -> String {
+    pub(crate) fn name(&self, network: NetworkId) -> String {
         let name = self.0.get(&network).cloned();
         name.unwrap_or_else(|| network.to_string())
     }
@@ -67,7 +67,7 @@ async fn get(client: &Client, reference: &str) -> anyhow::Result<Network> {
         alone: true,
         ..Default::default()
     };
-    let entry = client.api().call(rpc::GET_NETWORK, &message).await?;
+    let entry = client.call(rpc::GET_NETWORK, &message).await?;
     let network = entry.network;
     let network = network.ok_or_else(|| anyhow::anyhow!("the response has no network"))?;
     Ok(Network::try_from(network)?)

@@ -19,10 +19,10 @@ use crate::commands::docker;
 /// An option of `skep service create` without its dashes, and its value (empty for a boolean flag).
 ///
 /// Values that managers set appear as pseudo-options: `platform`, `force`, and the `revision` of a secret or config.
-pub type CliOption = (String, String);
+pub(crate) type CliOption = (String, String);
 
 /// Returns the options that create this spec: the image, arguments and replica count, and all non-default values.
-pub fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
+pub(crate) fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> {
     let ServiceSpec {
         name: _,
         labels,

@@ -54,9 +54,8 @@ fn ports(text: &str) -> anyhow::Result<Ports> {
 pub(super) async fn run(client: &Client, args: PortForwardArgs) -> anyhow::Result<ExitCode> {
     let request = wire::FindTaskRequest {
         reference: args.service.clone(),
-        ..Default::default()
     };
-    client.api().call(rpc::FIND_TASK, &request).await?;
+    client.call(rpc::FIND_TASK, &request).await?;
 
     let mut listeners = Vec::new();
     let mut lines = Vec::new();
@@ -81,7 +80,7 @@ pub(super) async fn run(client: &Client, args: PortForwardArgs) -> anyhow::Resul
             next = accepted.select_next_some() => match next {
                 Ok((socket, port)) => {
                     let first = wire::ForwardChunk { reference: args.service.clone(), port: port.into(), ..Default::default() };
-                    connections.spawn(forward(client.api(), socket, first));
+                    connections.spawn(forward(skep_client::Client::clone(client), socket, first));
                 }
                 Err(error) => {
                     output::notice(&format!("Warning: cannot accept a connection: {error}"));

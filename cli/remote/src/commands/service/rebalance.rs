@@ -68,7 +68,7 @@ async fn start(
         references,
         only_try,
     };
-    Ok(client.api().call(rpc::REBALANCE_SERVICES, &message).await?)
+    Ok(client.call(rpc::REBALANCE_SERVICES, &message).await?)
 }
 
 /// Waits until the rebalance of a service has ended, and checks that each slot runs on its new node.
@@ -87,7 +87,7 @@ async fn wait(client: &Client, id: ServiceId, moves: &[&wire::PlannedMove]) -> a
         ..Default::default()
     };
     let mut running = BTreeSet::new();
-    for entry in client.api().list_tasks(request).await?.tasks {
+    for entry in client.list_tasks(request).await?.tasks {
         let task: skep_proto::task::Task = wire::message(entry.task, "task")?;
         if task.status.state == skep_proto::task::TaskState::Running {
             running.insert((format!("{name}.{}", task.slot), entry.node_name));

@@ -98,7 +98,7 @@ impl<'a> SharedOptions<'a> {
     }
 }
 
-pub fn apply_container(args: &SharedContainerArgs, spec: &mut ContainerSpec) {
+pub(crate) fn apply_container(args: &SharedContainerArgs, spec: &mut ContainerSpec) {
     set(&mut spec.entrypoint, args.entrypoint.clone().map(|it| it.0));
     set_optional(&mut spec.user, args.user.clone());
     set_optional(&mut spec.workdir, args.workdir.clone());
@@ -107,7 +107,10 @@ pub fn apply_container(args: &SharedContainerArgs, spec: &mut ContainerSpec) {
     args.namespaces.apply(&mut spec.namespaces);
 }
 
-pub fn apply_health(args: &HealthArgs, health: &mut Option<HealthCheck>) -> anyhow::Result<()> {
+pub(crate) fn apply_health(
+    args: &HealthArgs,
+    health: &mut Option<HealthCheck>,
+) -> anyhow::Result<()> {
     let had = health.clone().unwrap_or_default();
     let mut new = had.clone();
     // As in Docker, zero restores the image's value.

@@ -83,11 +83,10 @@ const COLUMNS: &[Column<StatsRow>] = &[
 pub(super) async fn run(client: &Client, args: StatsArgs) -> anyhow::Result<ExitCode> {
     let request = wire::GetTaskStatsRequest {
         references: args.services,
-        ..Default::default()
     };
     let redraws = output::is_terminal_table(&args.list) && !args.no_stream && !args.list.quiet;
     loop {
-        let response = client.api().call(rpc::GET_TASK_STATS, &request).await?;
+        let response = client.call(rpc::GET_TASK_STATS, &request).await?;
         let rows = Vec::from_iter(response.tasks.into_iter().map(StatsRow::from));
         if redraws {
             output::clear()?;

@@ -6,7 +6,6 @@ use anyhow::{Context, anyhow, bail};
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_deploy::rollout::{RolloutResult, held, result_of_error};
-use skep_proto::level::Feature;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
@@ -18,7 +17,7 @@ use super::diff::differences;
 use super::files;
 use super::networks::{NetworkNames, network_id};
 use crate::args::read;
-use crate::commands::client::{Client, require_feature};
+use crate::commands::client::Client;
 use crate::commands::image::args::AuthFromArg;
 use crate::commands::image::origin::for_image;
 use crate::commands::user::current_user;
@@ -51,34 +50,20 @@ pub(super) async fn run(client: &Client, args: UpdateArgs) -> anyhow::Result<Exi
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let (service, wait) = (args.service.clone(), args.wait);
     let done = back(client, args).await;
     done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
 }
 
 async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
-    let entry = query::service_entry(client, &args.service).await?;
-    if args.canary.is_some() {
-        require_feature(Feature::Canaries, entry.feature_level)?;
-    }
     let before = args.before_update.as_deref().map(job).transpose()?;
-    if before.is_some() {
-        require_feature(Feature::JobsBefore, entry.feature_level)?;
-    }
-    let level = entry.feature_level;
-    let old = query::service_of(entry)?;
+    let old = query::service(client, &args.service).await?;
     let networks = networks(client, &args).await?;
     let container = &args.container;
     let added = files::find(client, &container.secret_add, &container.config_add).await?;
     let mut new = changed(&old.spec, &args, networks)?;
     files::change(&mut new.task.container, container, added);
-    for feature in new.required_features() {
-        require_feature(feature, level)?;
-    }
-    if let Some(feature) = skep_proto::option::required_feature(&new, Some(&old.spec)) {
-        feature.require(level).map_err(anyhow::Error::msg)?;
-    }
     if args.replicas.is_some() && new.autoscale.is_some() {
         refuse_autoscaled(&old.spec)?;
     }
@@ -103,7 +88,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         newest_files: false,
         ..Default::default()
     };
-    let response = client.api().call(rpc::UPDATE_SERVICE, &message).await?;
+    let response = client.call(rpc::UPDATE_SERVICE, &message).await?;
     if args.plan {
         return plan(client, &old, response).await;
     }
@@ -186,7 +171,7 @@ async fn back(client: &Client, args: RollbackArgs) -> anyhow::Result<ExitCode> {
         only_try: args.plan,
         ..Default::default()
     };
-    let response = client.api().call(rpc::ROLLBACK_SERVICE, &message).await?;
+    let response = client.call(rpc::ROLLBACK_SERVICE, &message).await?;
     if args.plan {
         return plan(client, &old, response).await;
     }
@@ -280,7 +265,7 @@ mod tests {
     use clap::Parser;
 
     use super::*;
-    use crate::commands::grammar::{Cli, Command};
+    use crate::commands::grammar::{CommandLine, RootCommand};
     use crate::commands::service::args::ServiceCommand;
 
     #[test]
@@ -298,8 +283,8 @@ mod tests {
             ("--quiet", false),
         ] {
             let line = format!("skep service update web {words}");
-            let Command::Service(ServiceCommand::Update(args)) =
-                Cli::parse_from(line.split(' ')).command
+            let RootCommand::Service(ServiceCommand::Update(args)) =
+                CommandLine::parse_from(line.split(' ')).command
             else {
                 panic!("{line} is no update");
             };

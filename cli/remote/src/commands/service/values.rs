@@ -13,29 +13,29 @@ use crate::args::read::mount::{TMPFS_MODE, joined};
 use crate::commands::docker;
 
 /// `NAME=VALUE`.
-pub fn pair((name, value): (impl Display, impl Display)) -> String {
+pub(crate) fn pair((name, value): (impl Display, impl Display)) -> String {
     format!("{name}={value}")
 }
 
 /// Formats a command with shell quoting; `None` if it is empty.
-pub fn words(words: &[String]) -> Option<String> {
+pub(crate) fn words(words: &[String]) -> Option<String> {
     // Only NUL cannot be quoted, and arguments never contain it.
     let joined = shlex::try_join(words.iter().map(String::as_str));
     Some(joined.unwrap_or_else(|_| words.join(" "))).filter(|text| !text.is_empty())
 }
 
 /// `NAME:ADDRESS`.
-pub fn host((name, address): &(String, IpAddr)) -> String {
+pub(crate) fn host((name, address): &(String, IpAddr)) -> String {
     format!("{name}:{}", skep_proto::spec::host::address_text(*address))
 }
 
 /// `PATH:CONTAINER-PATH:rwm`.
-pub fn device(device: &Device) -> String {
+pub(crate) fn device(device: &Device) -> String {
     format!("{}:{}:{}", device.source, device.target, device.permissions)
 }
 
 /// Its name, or `name=NAME,alias=…`.
-pub fn network(used: &NetworkUse, names: &NetworkNames) -> String {
+pub(crate) fn network(used: &NetworkUse, names: &NetworkNames) -> String {
     let name = names.name(used.network);
     let aliases = used.aliases.iter().map(|alias| format!(",alias={alias}"));
     match used.aliases.is_empty() {
@@ -45,7 +45,7 @@ pub fn network(used: &NetworkUse, names: &NetworkNames) -> String {
 }
 
 /// `source=NAME,target=PATH`, plus the owner and mode if they are not the default.
-pub fn file<I>(used: &FileUse<I>) -> String {
+pub(crate) fn file<I>(used: &FileUse<I>) -> String {
     let mut fields = vec![
         format!("source={}", used.name),
         format!("target={}", used.target),
@@ -58,7 +58,7 @@ pub fn file<I>(used: &FileUse<I>) -> String {
 }
 
 /// `type=…,source=…,target=…`, plus any non-default options.
-pub fn mount(mount: &Mount) -> String {
+pub(crate) fn mount(mount: &Mount) -> String {
     let Mount {
         source,
         target,

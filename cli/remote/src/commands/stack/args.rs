@@ -5,39 +5,23 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::args::objects::ListArgs;
+use crate::args::objects::{ListArgs, NamingArgs};
 use crate::args::read;
 use crate::commands::logs::args::LogsArgs;
-use crate::commands::task::args::NamingArgs;
 use crate::commands::watch::args::OutputArg;
-pub use crate::compat::grammar::StackCommand;
 
 /// Subcommands of `skep stack`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum StackSubcommand {
+pub(crate) enum StackCommand {
     /// Create or update a stack and wait until it runs.
     #[command(alias = "up")]
-    Deploy {
-        #[command(flatten)]
-        args: DeployArgs,
-        #[command(flatten)]
-        backups: BackupArgs,
-        #[command(flatten)]
-        release: ReleaseArgs,
-    },
+    Deploy(DeployArgs),
     /// List the last 10 releases of a stack: its deploys and rollbacks.
     History(NamedArgs),
     /// Return all services of a stack to an earlier release; runs no migration and restores no data.
     Rollback(RollbackArgs),
     /// Show what a deploy would change; exits with 2 if there are changes.
-    Diff {
-        #[command(flatten)]
-        args: DiffArgs,
-        #[command(flatten)]
-        origin: OriginArgs,
-        #[command(flatten)]
-        backups: BackupArgs,
-    },
+    Diff(DiffArgs),
     /// List stacks.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -57,29 +41,7 @@ pub(crate) enum StackSubcommand {
     #[command(aliases = ["remove", "down"])]
     Rm(RmArgs),
     /// Print the merged Compose files in canonical form.
-    Config {
-        #[command(flatten)]
-        args: ConfigArgs,
-        /// Only merge the files; keep variables, env_file and profiles as written.
-        #[arg(long, conflicts_with_all = ["env_files", "profiles"])]
-        skip_interpolation: bool,
-    },
-}
-
-/// What the history records about a deploy, and what a failure does.
-#[derive(Args, Debug, Default)]
-pub(crate) struct ReleaseArgs {
-    /// If a service fails, roll all services back and exit with 10. The managers also roll back after --timeout, or if this
-    /// command is killed before it has updated all services. After --timeout, it waits as long again for the rollback, and at
-    /// least a minute.
-    #[arg(long)]
-    pub(crate) atomic: bool,
-    /// Reason to record in the stack's history.
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) reason: Option<String>,
-    /// Commit to record in the stack's history [default: $GITHUB_SHA, $CI_COMMIT_SHA or $GIT_COMMIT].
-    #[arg(long, value_name = "COMMIT")]
-    pub(crate) commit: Option<String>,
+    Config(ConfigArgs),
 }
 
 /// Arguments of `skep stack rollback`.
@@ -118,7 +80,7 @@ pub(crate) struct BackupArgs {
 
 /// Selects the Compose files of a stack.
 #[derive(Args, Debug, Clone)]
-pub struct FileArgs {
+pub(crate) struct FileArgs {
     /// Compose file; later files override earlier ones, `-` is standard input [default: compose.yaml or
     /// docker-compose.yml].
     #[arg(long = "compose-file", short = 'c', value_name = "FILE")]
@@ -133,13 +95,16 @@ pub struct FileArgs {
 
 /// Arguments of `skep stack config`.
 #[derive(Args, Debug)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,
     /// Only validate; print nothing.
     #[arg(long, short)]
     pub quiet: bool,
+    /// Only merge the files; keep variables, env_file and profiles as written.
+    #[arg(long, conflicts_with_all = ["env_files", "profiles"])]
+    pub skip_interpolation: bool,
 }
 
 /// Arguments of `skep stack deploy`.
@@ -147,7 +112,7 @@ pub struct ConfigArgs {
 #[command(
     after_help = "Example:\n  skep stack deploy -c compose.yaml -c production.yaml --prune shop"
 )]
-pub struct DeployArgs {
+pub(crate) struct DeployArgs {
     /// Stack name, used as the prefix of its objects' names.
     #[arg(value_name = "STACK")]
     pub stack: String,
@@ -181,11 +146,24 @@ pub struct DeployArgs {
     /// Progress format [default: tty on a terminal, otherwise lines].
     #[arg(long, value_enum, value_name = "FORM", conflicts_with = "plan")]
     pub output: Option<OutputArg>,
+    #[command(flatten)]
+    pub backups: BackupArgs,
+    /// If a service fails, roll all services back and exit with 10. The managers also roll back after --timeout, or if this
+    /// command is killed before it has updated all services. After --timeout, it waits as long again for the rollback, and at
+    /// least a minute.
+    #[arg(long)]
+    pub atomic: bool,
+    /// Reason to record in the stack's history.
+    #[arg(long, value_name = "TEXT")]
+    pub reason: Option<String>,
+    /// Commit to record in the stack's history [default: $GITHUB_SHA, $CI_COMMIT_SHA or $GIT_COMMIT].
+    #[arg(long, value_name = "COMMIT")]
+    pub commit: Option<String>,
 }
 
 /// When a manager resolves an image tag to a digest.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ResolveArg {
+pub(crate) enum ResolveArg {
     /// At each deploy.
     Always,
     /// When the service is new or its image name has changed.
@@ -196,7 +174,7 @@ pub enum ResolveArg {
 
 /// The image resolution and registry login flags of a stack.
 #[derive(Args, Debug, Clone)]
-pub struct OriginArgs {
+pub(crate) struct OriginArgs {
     /// When to resolve image tags to digests.
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
     pub resolve_image: ResolveArg,
@@ -207,7 +185,7 @@ pub struct OriginArgs {
 
 /// Arguments of `skep stack diff`.
 #[derive(Args, Debug)]
-pub struct DiffArgs {
+pub(crate) struct DiffArgs {
     /// Name of the stack.
     #[arg(value_name = "STACK")]
     pub stack: String,
@@ -217,11 +195,15 @@ pub struct DiffArgs {
     /// Include what `deploy --prune` would remove.
     #[arg(long)]
     pub prune: bool,
+    #[command(flatten)]
+    pub origin: OriginArgs,
+    #[command(flatten)]
+    pub backups: BackupArgs,
 }
 
 /// Arguments of `skep stack ps` and `skep stack services`.
 #[derive(Args, Debug)]
-pub struct NamedArgs {
+pub(crate) struct NamedArgs {
     /// Name of the stack.
     #[arg(value_name = "STACK")]
     pub stack: String,
@@ -232,7 +214,7 @@ pub struct NamedArgs {
 
 /// Arguments of `skep stack rm`.
 #[derive(Args, Debug)]
-pub struct RmArgs {
+pub(crate) struct RmArgs {
     /// Names of stacks.
     #[arg(required = true, value_name = "STACK")]
     pub stacks: Vec<String>,

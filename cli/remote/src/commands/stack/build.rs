@@ -3,13 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
-use skep_client::{Code, rpc};
-use skep_deploy::client::feature_level;
-use skep_deploy::stack::{BuildContext, DesiredStack, StackBuild};
-use skep_image::ImagePlatform;
+use skep_client::rpc;
+use skep_deploy::stack::{BuildContext, DesiredStack, ServiceBuild};
 use skep_image::registry::Reference;
 use skep_proto::image::Digest;
-use skep_proto::level::ClusterFeature;
 use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire;
 
@@ -19,9 +16,9 @@ use crate::commands::client::Client;
 use crate::output;
 
 /// Builds the images, and makes the services of `wanted` use exactly those, however tags are resolved.
-pub async fn all(
+pub(crate) async fn all(
     client: &Client,
-    builds: Vec<StackBuild>,
+    builds: Vec<ServiceBuild>,
     wanted: &mut DesiredStack,
     quiet: bool,
 ) -> anyhow::Result<()> {
@@ -29,9 +26,8 @@ pub async fn all(
     for build in super::build_order::sorted(builds)? {
         let contexts = context_images(client, &wanted.stack, &build).await?;
         let file = build.dockerfile();
-        let build = build.service;
         let service = format!("{}_{}", wanted.stack, build.service);
-        let node_platform = required_platform(client, wanted, &service).await?;
+        let node_platform = required_platform(wanted, &service);
         if !quiet {
             output::notice(&format!("Building {}", build.image));
         }
@@ -105,25 +101,15 @@ fn private_name(stack: &str, service: &str, image: &str) -> Option<String> {
 async fn context_images(
     client: &Client,
     stack: &str,
-    build: &StackBuild,
+    build: &ServiceBuild,
 ) -> anyhow::Result<BTreeMap<String, String>> {
-    if !build.contexts.is_empty() {
-        // An older daemon would pull the names from a registry.
-        ClusterFeature::StackReleases
-            .require(feature_level(client).await?)
-            .map_err(anyhow::Error::msg)?;
-    }
-
     let mut images = BTreeMap::new();
     for (index, (name, source)) in build.contexts.iter().enumerate() {
         let tag = match source {
             BuildContext::Image(image) => image.clone(),
             BuildContext::Directory(path) => {
-                let tag = format!(
-                    "localhost/{stack}/{}/context:{index}",
-                    build.service.service
-                )
-                .to_lowercase();
+                let tag =
+                    format!("localhost/{stack}/{}/context:{index}", build.service).to_lowercase();
                 let args = BuildArgs {
                     tags: vec![tag.clone()],
                     quiet: true,
@@ -140,7 +126,6 @@ async fn context_images(
                 .await?;
                 tag
             }
-            _ => anyhow::bail!("the build context {name} is not supported"),
         };
         images.insert(name.clone(), tag);
     }
@@ -148,7 +133,7 @@ async fn context_images(
 }
 
 /// For a plan: names the images of the `built` services as [`all`] would, and says that they are not compared.
-pub fn assume(built: &[String], wanted: &mut DesiredStack) {
+pub(crate) fn assume(built: &[String], wanted: &mut DesiredStack) {
     let services = wanted.services.iter_mut();
     for service in services.filter(|service| built.contains(&service.spec.name)) {
         let image = &mut service.spec.task.container.image;
@@ -163,34 +148,14 @@ pub fn assume(built: &[String], wanted: &mut DesiredStack) {
 }
 
 /// Returns the platform that the building node must have, or nothing. The cluster distributes only images of that node's platform.
-async fn required_platform(
-    client: &Client,
-    wanted: &DesiredStack,
-    name: &str,
-) -> anyhow::Result<String> {
+fn required_platform(wanted: &DesiredStack, name: &str) -> String {
     let service = wanted
         .services
         .iter()
         .find(|service| service.spec.name == name);
     let platform = service.and_then(|service| service.spec.labels.get(PLATFORM_LABEL));
-    let Some(platform) = platform.filter(|platform| *platform != "linux") else {
-        return Ok(String::new());
-    };
-    if ClusterFeature::StackReleases
-        .require(feature_level(client).await?)
-        .is_ok()
-    {
-        return Ok(platform.clone());
-    }
-
-    // An older daemon does not check it.
-    let chosen = ImagePlatform::chosen(platform).map_err(anyhow::Error::msg)?;
-    let own = crate::commands::build::node_platform(client).await?;
-    ensure!(
-        chosen.is_none_or(|chosen| chosen == own),
-        "cannot build service {name} for {platform} here; deploy from a manager of that platform, or use skep build --push"
-    );
-    Ok(String::new())
+    let platform = platform.filter(|platform| *platform != "linux");
+    platform.cloned().unwrap_or_default()
 }
 
 /// Waits until a second node has the image, so that no rollout depends on this one, or says why none can.
@@ -200,14 +165,9 @@ async fn replicate(client: &Client, name: &str, digest: Digest, quiet: bool) -> 
         image: digest.0.to_vec(),
     };
     let reason = loop {
-        let answer = match client.api().call(rpc::REPLICATE_IMAGE, &request).await {
-            Err(error) if error.code == Code::Unimplemented => {
-                break "the leader runs an older release".to_owned();
-            }
-            answer => {
-                answer.with_context(|| format!("cannot copy image {name} to a second node"))?
-            }
-        };
+        let answer = client.call(rpc::REPLICATE_IMAGE, &request).await;
+        let answer =
+            answer.with_context(|| format!("cannot copy image {name} to a second node"))?;
         if !answer.pending {
             break answer.reason;
         }

@@ -2,19 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use skep_deploy::stack::{BuildContext, StackBuild};
+use skep_deploy::stack::{BuildContext, ServiceBuild};
 use skep_image::familiar;
 
 use crate::commands::build::context;
 
 /// Returns the images that a build reads, by their familiar names.
-fn inputs(build: &StackBuild) -> anyhow::Result<BTreeSet<String>> {
-    let service = &build.service;
-    let files = context::open(&service.context, build.dockerfile().as_deref())?;
+fn inputs(build: &ServiceBuild) -> anyhow::Result<BTreeSet<String>> {
+    let files = context::open(&build.context, build.dockerfile().as_deref())?;
     let options = skep_builder::Options {
         dockerfile: files.dockerfile,
-        target: service.target.clone(),
-        args: service.args.clone(),
+        target: build.target.clone(),
+        args: build.args.clone(),
         ..Default::default()
     };
     let bases = skep_builder::base_images(&files.dockerfile_text.unwrap_or_default(), &options)?;
@@ -31,7 +30,7 @@ fn inputs(build: &StackBuild) -> anyhow::Result<BTreeSet<String>> {
     Ok(inputs)
 }
 
-pub(super) fn sorted(builds: Vec<StackBuild>) -> anyhow::Result<Vec<StackBuild>> {
+pub(super) fn sorted(builds: Vec<ServiceBuild>) -> anyhow::Result<Vec<ServiceBuild>> {
     if builds.len() < 2 {
         return Ok(builds);
     }
@@ -39,10 +38,9 @@ pub(super) fn sorted(builds: Vec<StackBuild>) -> anyhow::Result<Vec<StackBuild>>
     for build in builds {
         let names = BTreeSet::from_iter(
             build
-                .service
                 .tags
                 .iter()
-                .chain([&build.service.image])
+                .chain([&build.image])
                 .map(|name| familiar(name)),
         );
         // The build itself reports a Dockerfile that cannot be read. One that starts from its own name means the last image.
@@ -58,11 +56,7 @@ pub(super) fn sorted(builds: Vec<StackBuild>) -> anyhow::Result<Vec<StackBuild>>
                 .all(|(_, names, _)| names.is_disjoint(inputs))
         });
         let Some(next) = next else {
-            let services = Vec::from_iter(
-                pending
-                    .iter()
-                    .map(|(build, ..)| build.service.service.as_str()),
-            );
+            let services = Vec::from_iter(pending.iter().map(|(build, ..)| build.service.as_str()));
             anyhow::bail!(
                 "cannot build services {}: their images are based on each other",
                 services.join(", ")
@@ -104,9 +98,8 @@ mod tests {
         ] {
             write("c", &format!("ARG BASE={base}\nFROM $BASE"));
             let builds = sorted(files::read_for(&args, Some("shop")).unwrap().1).ok();
-            let order = builds.map(|builds| {
-                String::from_iter(builds.into_iter().map(|build| build.service.service))
-            });
+            let order = builds
+                .map(|builds| String::from_iter(builds.into_iter().map(|build| build.service)));
             assert_eq!(order.as_deref(), expected, "{base}");
         }
     }

@@ -8,11 +8,11 @@ use skep_deploy::stack::apply::{
     self, DeployOptions, ImageOptions, ReleaseOptions, ResolveImage, Session, Turn,
     result_of_failure,
 };
-use skep_deploy::stack::{DesiredStack, Plan, Project, StackBuild};
+use skep_deploy::stack::{DesiredStack, Plan, Project, ServiceBuild};
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
-use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ReleaseArgs, ResolveArg, RmArgs};
+use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
 use super::{build, cancel, files, hints};
 use crate::commands::client::{Client, is_unreachable};
@@ -37,23 +37,20 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub async fn run(
-    to: &TargetOptions,
-    args: DeployArgs,
-    backups: &BackupArgs,
-    release: ReleaseArgs,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
         let diff_args = DiffArgs {
             stack: args.stack,
             files: args.files,
             prune: args.prune,
+            origin: args.origin,
+            backups: args.backups,
         };
         let mode = PreviewMode::Plan {
             builds: args.build,
-            atomic: release.atomic,
+            atomic: args.atomic,
         };
-        return show_plan(to, diff_args, backups, image_options(&args.origin), mode).await;
+        return show_plan(to, diff_args, mode).await;
     }
 
     let options = DeployOptions {
@@ -62,14 +59,14 @@ pub async fn run(
         detach: args.detach,
         deadline: deadline::after(args.timeout),
     };
-    let release = release_options(release);
+    let release = release_options(&args);
 
     let progress = DeployProgress::new(args.quiet, args.output);
     let mut unbuilt = Vec::new();
     let work = async {
         // An invalid stack is rejected without a cluster.
         let (project, builds) = files::read_for(&args.files, args.build.then_some(&args.stack))?;
-        let wanted = desired(&args.stack, &args.files, project.clone(), backups)?;
+        let wanted = desired(&args.stack, &args.files, project.clone(), &args.backups)?;
         let client = before_changes(options, connect(to)).await?;
         unbuilt = hints::unbuilt_images(&project, &wanted);
 
@@ -110,7 +107,7 @@ async fn build_and_release(
     session: Session<'_>,
     args: &DeployArgs,
     mut wanted: DesiredStack,
-    builds: Vec<StackBuild>,
+    builds: Vec<ServiceBuild>,
     options: DeployOptions<'_>,
     release: &ReleaseOptions,
 ) -> anyhow::Result<RolloutResult> {
@@ -135,7 +132,7 @@ async fn build_and_release(
     }
     let end = deadline::limit(
         options.deadline,
-        apply::release(session, &wanted, options, release, turn),
+        apply::deploy(session, &wanted, options, release, turn),
     )
     .await;
     let end = end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned()));
@@ -152,18 +149,15 @@ async fn build_and_release(
     Ok(end)
 }
 
-fn release_options(args: ReleaseArgs) -> ReleaseOptions {
+fn release_options(args: &DeployArgs) -> ReleaseOptions {
     let from_ci = || {
         COMMIT_VARIABLES
             .iter()
             .find_map(|name| std::env::var(name).ok())
     };
-    ReleaseOptions {
-        atomic: args.atomic,
-        reason: args.reason.unwrap_or_default(),
-        commit: args.commit.or_else(from_ci).unwrap_or_default(),
-        ..Default::default()
-    }
+    let reason = args.reason.clone().unwrap_or_default();
+    let commit = args.commit.clone().or_else(from_ci).unwrap_or_default();
+    ReleaseOptions::new(args.atomic, reason, commit)
 }
 
 /// Runs a step that changes no service within the deadline.
@@ -181,7 +175,7 @@ async fn before_changes<T>(
 async fn build_in_turn(
     client: &Client,
     turn: &Turn<'_>,
-    builds: Vec<StackBuild>,
+    builds: Vec<ServiceBuild>,
     wanted: &mut DesiredStack,
     quiet: bool,
 ) -> anyhow::Result<()> {
@@ -204,13 +198,8 @@ enum PreviewMode {
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub async fn diff(
-    to: &TargetOptions,
-    args: DiffArgs,
-    backups: &BackupArgs,
-    origin: &OriginArgs,
-) -> anyhow::Result<ExitCode> {
-    show_plan(to, args, backups, image_options(origin), PreviewMode::Diff).await
+pub(crate) async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<ExitCode> {
+    show_plan(to, args, PreviewMode::Diff).await
 }
 
 /// Also prints the image tags that now resolve to another digest. A service without `image` can only be
@@ -218,10 +207,9 @@ pub async fn diff(
 async fn show_plan(
     to: &TargetOptions,
     args: DiffArgs,
-    backups: &BackupArgs,
-    images: ImageOptions<'_>,
     mode: PreviewMode,
 ) -> anyhow::Result<ExitCode> {
+    let images = image_options(&args.origin);
     let builds = matches!(mode, PreviewMode::Plan { builds: true, .. });
     let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
@@ -231,7 +219,7 @@ async fn show_plan(
     };
     let differing = async {
         let preview = files::preview(&args.files, &args.stack)?;
-        let mut wanted = desired(&args.stack, &args.files, preview.project, backups)?;
+        let mut wanted = desired(&args.stack, &args.files, preview.project, &args.backups)?;
         let built = preview
             .built
             .iter()
@@ -293,7 +281,7 @@ fn add_image_change(lines: &mut Vec<String>, old: &ServiceSpec, new: &ServiceSpe
 }
 
 /// Runs `skep stack rm`.
-pub async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let session = Session {
         client,

@@ -15,7 +15,7 @@ use crate::output;
 use crate::output::progress::show_slots;
 
 /// The progress display of a deploy.
-pub struct DeployProgress {
+pub(crate) struct DeployProgress {
     form: ProgressMode,
     /// Whether to print the final JSON object, even in quiet mode.
     json: bool,
@@ -38,7 +38,7 @@ enum ProgressMode {
 
 impl DeployProgress {
     /// Creates a display in the requested format. The default is bars if standard error is a terminal, otherwise lines.
-    pub fn new(quiet: bool, output: Option<OutputArg>) -> Self {
+    pub(crate) fn new(quiet: bool, output: Option<OutputArg>) -> Self {
         let bars = || ProgressMode::Bars {
             all: MultiProgress::with_draw_target(ProgressDrawTarget::stderr()),
             services: Mutex::default(),
@@ -63,7 +63,12 @@ impl DeployProgress {
     ///
     /// # Errors
     /// Fails if the output cannot be written.
-    pub fn finish(&self, stack: &str, end: &RolloutResult, text: &str) -> anyhow::Result<()> {
+    pub(crate) fn finish(
+        &self,
+        stack: &str,
+        end: &RolloutResult,
+        text: &str,
+    ) -> anyhow::Result<()> {
         if let ProgressMode::Bars { services, .. } = &self.form {
             for (sum, tasks) in services.lock().values() {
                 tasks.iter().chain([sum]).for_each(ProgressBar::abandon);

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Context;
 use skep_deploy::stack::{
-    DesiredStack, Preview, Project, ProjectEnv, Request, StackBuild, convert, load_builds,
+    DesiredStack, Preview, Project, ProjectEnv, Request, ServiceBuild, convert, load_builds,
     load_preview,
 };
 use skep_proto::limits::STACK_FILE;
@@ -34,10 +34,10 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 
 /// Loads the project from the Compose files, and prints its warnings.
 /// With the name of a stack that is to be built, also returns the builds of its services.
-pub fn read_for(
+pub(crate) fn read_for(
     args: &FileArgs,
     built: Option<&str>,
-) -> anyhow::Result<(Project, Vec<StackBuild>)> {
+) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
     let request = request(args);
     let (project, builds) = match built {
         Some(stack) => load_builds(stack, &request, &project_env()?)?,
@@ -48,14 +48,14 @@ pub fn read_for(
 }
 
 /// Like [`read_for`], for a command that builds nothing.
-pub fn preview(args: &FileArgs, stack: &str) -> anyhow::Result<Preview> {
+pub(crate) fn preview(args: &FileArgs, stack: &str) -> anyhow::Result<Preview> {
     let preview = load_preview(stack, &request(args), &project_env()?)?;
     warn(&preview.project.warnings);
     Ok(preview)
 }
 
 /// Merges the Compose files into one that keeps their variables, and prints the warnings.
-pub fn uninterpolated(args: &FileArgs) -> anyhow::Result<String> {
+pub(crate) fn uninterpolated(args: &FileArgs) -> anyhow::Result<String> {
     let (text, warnings) = Project::merge_uninterpolated(&request(args), &project_env()?)?;
     warn(&warnings);
     Ok(text)
@@ -76,7 +76,7 @@ fn warn(warnings: &[String]) {
 }
 
 /// Converts the project into the desired state of stack `stack`, and prints the warnings about its values.
-pub fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
+pub(crate) fn wanted(stack: &str, project: &Project) -> anyhow::Result<DesiredStack> {
     let desired = convert(stack, project, &project_env()?)?;
     warn(&desired.warnings);
     Ok(desired)

@@ -65,13 +65,8 @@ pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<Exi
     let stack = &args.stack;
     let request = wire::ListReleasesRequest {
         stack: stack.clone(),
-        ..Default::default()
     };
-    let releases = client
-        .api()
-        .call(rpc::LIST_RELEASES, &request)
-        .await?
-        .releases;
+    let releases = client.call(rpc::LIST_RELEASES, &request).await?.releases;
     if releases.is_empty() && apply::services(client, Some(stack)).await?.is_empty() {
         anyhow::bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
     }

@@ -1,6 +1,6 @@
 //! `skep stack`.
 
-pub mod args;
+pub(crate) mod args;
 mod build;
 mod build_order;
 mod cancel;
@@ -23,48 +23,29 @@ use super::client::Client;
 use super::logs::args::LogsArgs;
 use super::{logs, service, task};
 use crate::args::objects::ListArgs;
-pub use crate::compat::commands::run_stack as run;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
-use args::{ConfigArgs, NamedArgs, StackSubcommand};
+use args::{ConfigArgs, NamedArgs, StackCommand};
 
 /// Runs a `skep stack` command.
-pub(crate) async fn execute(
+pub(crate) async fn run(
     options: &TargetOptions,
-    command: StackSubcommand,
+    command: StackCommand,
 ) -> anyhow::Result<ExitCode> {
     match command {
-        StackSubcommand::Deploy {
-            args,
-            backups,
-            release,
-        } => deploy::run(options, args, &backups, release).await,
-        StackSubcommand::Diff {
-            args,
-            backups,
-            origin,
-        } => deploy::diff(options, args, &backups, &origin).await,
-        StackSubcommand::History(args) => {
-            history::list(&Client::connect(options).await?, args).await
-        }
-        StackSubcommand::Rollback(args) => history::roll_back(options, args).await,
-        StackSubcommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
-        StackSubcommand::Ps { args, naming } => {
+        StackCommand::Deploy(args) => deploy::run(options, args).await,
+        StackCommand::Diff(args) => deploy::diff(options, args).await,
+        StackCommand::History(args) => history::list(&Client::connect(options).await?, args).await,
+        StackCommand::Rollback(args) => history::roll_back(options, args).await,
+        StackCommand::Ls(args) => ls(&Client::connect(options).await?, args).await,
+        StackCommand::Ps { args, naming } => {
             ps(&Client::connect(options).await?, args, naming.into()).await
         }
-        StackSubcommand::Services(args) => services(&Client::connect(options).await?, args).await,
-        StackSubcommand::Logs(args) => show_logs(&Client::connect(options).await?, args).await,
-        StackSubcommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
-        StackSubcommand::Config {
-            args,
-            skip_interpolation,
-        } => {
-            if skip_interpolation {
-                print_merged(&args)
-            } else {
-                config(&args)
-            }
-        }
+        StackCommand::Services(args) => services(&Client::connect(options).await?, args).await,
+        StackCommand::Logs(args) => show_logs(&Client::connect(options).await?, args).await,
+        StackCommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
+        StackCommand::Config(args) if args.skip_interpolation => print_merged(&args),
+        StackCommand::Config(args) => config(&args),
     }
 }
 
@@ -158,5 +139,5 @@ async fn ps(client: &Client, args: NamedArgs, naming: task::Naming) -> anyhow::R
         services: ids,
         ..Default::default()
     };
-    task::list_with(client, filter, &args.list, naming).await
+    task::list(client, filter, &args.list, naming).await
 }

@@ -3,24 +3,22 @@
 use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, Args, Subcommand, ValueEnum};
-use skep_proto::spec::{Mount, MountSource, ResourceChange};
-use skep_proto::standalone::{CGROUPNS_LABEL, DeviceRule, Restart};
+use skep_proto::spec::{Mount, ResourceChange};
+use skep_proto::standalone::{DeviceRule, Restart};
 
-use crate::args::profiles::WithProfiles;
 use crate::args::read;
 use crate::args::read::container::Words;
 use crate::commands::image::args::PullArg;
 use crate::commands::logs::args::LogDriverArgs;
 use crate::commands::service::args::{CgroupArgs, ContainerArgs, HealthArgs};
-pub use crate::compat::grammar::StandaloneCommand;
 
 /// The commands that exist with and without `container` before them.
 #[derive(Subcommand, Debug)]
-pub(crate) enum StandaloneSubcommand {
+pub(crate) enum StandaloneCommand {
     /// Create and start a container on this node.
-    Run(Box<CreateOptions<RunArgs>>),
+    Run(Box<RunArgs>),
     /// Create a container on this node.
-    Create(Box<CreateOptions<CreateArgs>>),
+    Create(Box<CreateArgs>),
     /// Start stopped containers.
     Start(StartArgs),
     /// Stop containers.
@@ -73,45 +71,9 @@ pub(crate) enum StandaloneSubcommand {
     },
 }
 
-/// All arguments of `skep run` or `skep create`.
-#[derive(Args, Debug)]
-pub(crate) struct CreateOptions<T: Args> {
-    #[command(flatten)]
-    pub(crate) base: WithProfiles<T>,
-    /// Cgroup namespace [default: private].
-    #[arg(long, value_name = "MODE", value_parser = ["private", "host"])]
-    pub(crate) cgroupns: Option<String>,
-    /// Driver of the volumes that --volume creates.
-    #[arg(long, value_name = "DRIVER")]
-    pub(crate) volume_driver: Option<String>,
-}
-
-impl<T: Args> CreateOptions<T> {
-    /// Returns the arguments, with the flags applied to the container that `container_of` finds in them.
-    pub(crate) fn into_args(self, container_of: fn(&mut T) -> &mut CreateArgs) -> T {
-        let mut args = self.base.args;
-        let create = container_of(&mut args);
-
-        create.label.extend(self.base.labels.add);
-        if let Some(mode) = self.cgroupns {
-            create.label.push(format!("{CGROUPNS_LABEL}={mode}"));
-        }
-
-        let is_plugin = |driver: &String| !matches!(driver.as_str(), "" | "local");
-        if let Some(driver) = self.volume_driver.filter(is_plugin) {
-            for mount in &mut create.container.volume {
-                if let MountSource::Volume(volume) = &mut mount.source {
-                    volume.driver = Some(driver.clone());
-                }
-            }
-        }
-        args
-    }
-}
-
 /// How a client behaves while it is attached.
 #[derive(Args, Debug)]
-pub struct SessionArgs {
+pub(crate) struct SessionArgs {
     /// Key sequence for detaching from a TTY.
     #[arg(long, default_value = "ctrl-p,ctrl-q", value_name = "KEYS", value_parser = read::keys)]
     pub detach_keys: read::Keys,
@@ -130,7 +92,7 @@ pub struct SessionArgs {
 
 /// A standard stream.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Stream {
+pub(crate) enum Stream {
     /// The input; it needs --interactive.
     Stdin,
     /// The output.
@@ -144,7 +106,7 @@ pub enum Stream {
 #[command(
     after_help = "Example:\n  skep run -d --name web -p 8080:80 --restart unless-stopped nginx:1.27"
 )]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Run in the background and print the container's ID.
     #[arg(long, short)]
     pub detach: bool,
@@ -169,7 +131,7 @@ pub struct RunArgs {
 /// Arguments of `skep create`.
 #[derive(Args, Debug)]
 #[command(mut_args = for_standalone, disable_help_flag = true)]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Image, and an optional command with its arguments. Options for skep go before the image.
     // One list: with a separate image argument, clap would parse the words after it as skep's own options.
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "ARG"])]
@@ -269,11 +231,17 @@ pub struct CreateArgs {
     /// Print help.
     #[arg(long, action = ArgAction::Help)]
     pub help: Option<bool>,
+    /// Cgroup namespace [default: private].
+    #[arg(long, value_name = "MODE", value_parser = ["private", "host"])]
+    pub cgroupns: Option<String>,
+    /// Driver of the volumes that --volume creates.
+    #[arg(long, value_name = "DRIVER")]
+    pub volume_driver: Option<String>,
 }
 
 /// The limits that services have under other names.
 #[derive(Args, Debug)]
-pub struct LimitArgs {
+pub(crate) struct LimitArgs {
     /// CPU limit, in cores; 0 is unlimited.
     #[arg(long, value_name = "CORES", value_parser = read::cpus)]
     pub cpus: Option<u64>,
@@ -290,7 +258,7 @@ pub struct LimitArgs {
 
 impl LimitArgs {
     /// Returns what these options and `cgroup` change.
-    pub fn change(&self, cgroup: &CgroupArgs) -> ResourceChange {
+    pub(crate) fn change(&self, cgroup: &CgroupArgs) -> ResourceChange {
         ResourceChange {
             memory: self.memory,
             memory_reservation: self.memory_reservation,
@@ -305,7 +273,7 @@ impl LimitArgs {
 /// Arguments of `skep update`.
 #[derive(Args, Debug)]
 #[command(mut_args = for_standalone)]
-pub struct UpdateArgs {
+pub(crate) struct UpdateArgs {
     /// Restart policy: no, `on-failure[:RETRIES]`, always or unless-stopped.
     #[arg(long, value_name = "POLICY")]
     pub restart: Option<Restart>,
@@ -345,7 +313,7 @@ fn for_standalone(flag: Arg) -> Arg {
 
 /// Arguments of `skep start`.
 #[derive(Args, Debug)]
-pub struct StartArgs {
+pub(crate) struct StartArgs {
     /// Attach to the output, and exit with the container's exit code.
     #[arg(long, short)]
     pub attach: bool,
@@ -362,7 +330,7 @@ pub struct StartArgs {
 
 /// Arguments of `skep stop` and `skep restart`.
 #[derive(Args, Debug)]
-pub struct StopArgs {
+pub(crate) struct StopArgs {
     /// Signal to send [default: the container's].
     #[arg(long, short, value_parser = read::signal)]
     pub signal: Option<i32>,
@@ -382,7 +350,7 @@ pub struct StopArgs {
 
 /// Arguments of `skep rm`.
 #[derive(Args, Debug)]
-pub struct RmArgs {
+pub(crate) struct RmArgs {
     /// Kill running containers, and ignore missing ones.
     #[arg(long, short)]
     pub force: bool,
@@ -396,7 +364,7 @@ pub struct RmArgs {
 
 /// Arguments of `skep attach`.
 #[derive(Args, Debug)]
-pub struct AttachArgs {
+pub(crate) struct AttachArgs {
     /// Do not attach to the input.
     #[arg(long)]
     pub no_stdin: bool,
@@ -409,7 +377,7 @@ pub struct AttachArgs {
 
 /// Arguments of `skep container prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Only these containers: until=WHEN, `label=NAME[=VALUE]` or `label!=NAME[=VALUE]`.
     #[arg(long, value_name = "FILTER")]
     pub filter: Vec<String>,
@@ -420,7 +388,7 @@ pub struct PruneArgs {
 
 /// Arguments of `skep cp`.
 #[derive(Args, Debug)]
-pub struct CpArgs {
+pub(crate) struct CpArgs {
     /// Keep owners, setuid bits and devices [default: root in the container, you on this machine].
     #[arg(long, short)]
     pub archive: bool,

@@ -12,7 +12,7 @@ use crate::output;
 
 /// Arguments of `skep commit`.
 #[derive(Args, Debug)]
-pub struct CommitArgs {
+pub(crate) struct CommitArgs {
     /// Author of the image.
     #[arg(long, short)]
     pub author: Option<String>,
@@ -50,15 +50,15 @@ pub(super) async fn run(client: &Client, args: CommitArgs) -> anyhow::Result<Exi
         without_pause: !args.pause,
         name: args.image.clone().unwrap_or_default(),
     };
-    let image = client.api().call(rpc::COMMIT_CONTAINER, &request).await?;
+    let image = client.call(rpc::COMMIT_CONTAINER, &request).await?;
     let digest = wire::digest(&image.digest, "digest")?.to_string();
     if let Some(name) = args.image {
         let reference = digest.clone();
         let request = wire::TagImageRequest { reference, name };
-        let response = client.api().call(rpc::TAG_IMAGE, &request).await;
+        let response = client.call(rpc::TAG_IMAGE, &request).await;
         let response = response
             .with_context(|| format!("the image {digest} is stored, but cannot be named"))?;
-        show_warnings(response);
+        show_warnings(&response.warnings);
     }
     output::line(&digest)?;
     Ok(ExitCode::SUCCESS)

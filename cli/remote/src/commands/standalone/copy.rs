@@ -84,12 +84,12 @@ async fn stat(
     at: &mut wire::ContainerPath,
     follows: bool,
 ) -> Result<wire::PathInfo, RpcError> {
-    let info = client.api().call(methods.stat, &*at).await?;
+    let info = client.call(methods.stat, &*at).await?;
     if !follows || info.link_target.is_empty() {
         return Ok(info);
     }
     at.path = info.link_target;
-    client.api().call(methods.stat, &*at).await
+    client.call(methods.stat, &*at).await
 }
 
 fn is_directory(info: &wire::PathInfo) -> bool {
@@ -110,11 +110,8 @@ pub(super) async fn cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode
 pub(crate) async fn task_cp(client: &Client, args: CpArgs) -> anyhow::Result<ExitCode> {
     // All calls of a copy have to reach the same task.
     let pinned = async |wire::ContainerPath { reference, path }| {
-        let request = wire::FindTaskRequest {
-            reference,
-            ..Default::default()
-        };
-        let reference = client.api().call(rpc::FIND_TASK, &request).await?.id;
+        let request = wire::FindTaskRequest { reference };
+        let reference = client.call(rpc::FIND_TASK, &request).await?.id;
         anyhow::Ok(wire::ContainerPath { reference, path })
     };
     match (in_container(&args.source), in_container(&args.target)) {
@@ -130,7 +127,7 @@ async fn read(
     methods: &Methods,
     request: wire::ReadPathRequest,
 ) -> anyhow::Result<Responses<wire::ArchiveChunk>> {
-    Ok(client.api().stream(methods.read, &request).await?)
+    Ok(client.stream(methods.read, &request).await?)
 }
 
 /// Returns the path that a local link finally points to, so that a copy replaces the file and not the link.
@@ -255,7 +252,7 @@ async fn upload(
         ..Default::default()
     });
     let requests = stream::iter([first]).chain(chunks).boxed();
-    let response = client.api().upload(methods.write, requests).await;
+    let response = client.upload(methods.write, requests).await;
     // A failure to read is the cause of the daemon's; a broken pipe is its effect.
     if let Some(Ok(Err(error))) = futures_util::FutureExt::now_or_never(packed)
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -288,7 +285,7 @@ pub(super) async fn export(
 
 pub(super) async fn diff(client: &Client, reference: String) -> anyhow::Result<ExitCode> {
     let request = wire::InspectContainerRequest { reference };
-    let mut messages = client.api().stream(rpc::LIST_CHANGES, &request).await?;
+    let mut messages = client.stream(rpc::LIST_CHANGES, &request).await?;
     while let Some(message) = messages.message().await? {
         for change in message.changes {
             let kind = match change.kind {

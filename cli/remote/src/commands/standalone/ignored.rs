@@ -11,7 +11,7 @@ pub(super) async fn warn(client: &Client, has_swappiness: bool, disables_oom_kil
         return;
     }
     // If this fails, so does the request that has the options.
-    let machine = client.api().query(rpc::DESCRIBE).await;
+    let machine = client.query(rpc::DESCRIBE).await;
     let layout = machine.map(|it| it.cgroups).unwrap_or_default();
     for option in ignored(&layout, has_swappiness, disables_oom_kill) {
         output::notice(&format!(

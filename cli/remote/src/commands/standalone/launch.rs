@@ -5,7 +5,6 @@ use std::process::ExitCode;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::{Code, rpc};
-use skep_proto::spec::profiles;
 use skep_proto::wire;
 
 use super::args::{AttachArgs, CreateArgs, RunArgs, SessionArgs, StartArgs, Stream};
@@ -18,7 +17,7 @@ use crate::terminal::RawMode;
 use crate::{login, output};
 
 /// The exit code of `run` if the container did not start for a reason other than its command.
-pub const NOT_STARTED: u8 = 125;
+pub(crate) const NOT_STARTED: u8 = 125;
 
 /// The streams that a client attaches to.
 #[derive(Clone, Copy)]
@@ -82,13 +81,6 @@ pub(super) async fn create(
     let platform = args.platform.clone().unwrap_or_default();
     let spec = spec::build(args, attaches)?;
     skep_proto::validate::standalone(&spec)?;
-    if profiles::has_custom(&spec.task.container) {
-        let version = client.api().query(rpc::STATUS).await?.engine;
-        anyhow::ensure!(
-            !version.starts_with("0.1."),
-            "the daemon runs skep {version}, which would ignore the profile of --security-opt; upgrade it"
-        );
-    }
     let cgroup = &spec.task.container.cgroup;
     ignored::warn(client, cgroup.swappiness.is_some(), cgroup.oom_kill_disable).await;
     let request = wire::CreateContainerRequest {
@@ -129,7 +121,7 @@ async fn create_from(
     quiet: bool,
 ) -> anyhow::Result<String> {
     if policy != PullArg::Always {
-        match client.api().call(rpc::CREATE_CONTAINER, &request).await {
+        match client.call(rpc::CREATE_CONTAINER, &request).await {
             Err(error) if error.code == Code::NotFound && policy == PullArg::Missing => {}
             created => {
                 return Ok(created?.id);
@@ -147,13 +139,13 @@ async fn create_from(
         platform: request.platform.clone(),
         prefer_cluster: policy != PullArg::Always,
     };
-    let mut updates = client.api().stream(rpc::PULL_IMAGE, &pull).await?;
+    let mut updates = client.stream(rpc::PULL_IMAGE, &pull).await?;
     while let Some(update) = updates.message().await? {
         if let Some(pulled) = &update.image {
             crate::commands::image::pull::warn_of_fallback(pulled);
         }
     }
-    Ok(client.api().call(rpc::CREATE_CONTAINER, &request).await?.id)
+    Ok(client.call(rpc::CREATE_CONTAINER, &request).await?.id)
 }
 
 /// Returns why the container did not start, if it did not.
@@ -162,11 +154,7 @@ async fn start_one(
     reference: String,
 ) -> anyhow::Result<Option<wire::ExecFailure>> {
     let request = wire::StartContainerRequest { reference };
-    Ok(client
-        .api()
-        .call(rpc::START_CONTAINER, &request)
-        .await?
-        .failure)
+    Ok(client.call(rpc::START_CONTAINER, &request).await?.failure)
 }
 
 /// Attaches to a container, starts it if `starts` is set, and relays its streams until it exits.
@@ -181,10 +169,10 @@ async fn follow(
         reference: reference.clone(),
         interactive: streams.input,
         terminal: streams.tty.then(exec::terminal_size),
-        ..v1::ExecStart::default()
+        ..wire::ExecStart::default()
     };
     let (sender, input) = exec::requests(start);
-    let outputs = client.api().exchange(rpc::ATTACH, input).await?;
+    let outputs = client.exchange(rpc::ATTACH, input).await?;
     let proxy = if args.sig_proxy {
         Proxy::Container
     } else {
@@ -210,7 +198,7 @@ async fn look_up(
     input: bool,
 ) -> anyhow::Result<(wire::ContainerEntry, Streams)> {
     let request = wire::InspectContainerRequest { reference };
-    let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
+    let details = client.call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let options = entry.standalone.as_ref().and_then(|it| it.options.as_ref());
     let streams = Streams {

@@ -1,11 +1,11 @@
 //! `skep run` and the other commands for containers that belong to no service.
 
-pub mod args;
-pub mod commit;
+pub(crate) mod args;
+pub(crate) mod commit;
 mod copy;
 mod ignored;
 mod launch;
-pub mod networks;
+pub(crate) mod networks;
 mod prune;
 mod spec;
 
@@ -20,53 +20,45 @@ use skep_proto::wire;
 use super::client::Client;
 use super::objects::for_each;
 use crate::args::read;
-pub use crate::compat::commands::run_standalone as run;
 use crate::output;
-use args::{RmArgs, StandaloneSubcommand, StopArgs, UpdateArgs};
+use args::{RmArgs, StandaloneCommand, StopArgs, UpdateArgs};
 pub(super) use copy::task_cp;
 pub(super) use launch::NOT_STARTED;
-pub use prune::prune;
+pub(crate) use prune::prune;
 pub(super) use prune::prune_now;
 
 /// Runs a command for standalone containers.
-pub(crate) async fn execute(
-    client: &Client,
-    command: StandaloneSubcommand,
-) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, command: StandaloneCommand) -> anyhow::Result<ExitCode> {
     match command {
-        StandaloneSubcommand::Run(options) => {
-            let args = options.into_args(|run| &mut run.create);
-            launch::run(client, args).await
-        }
-        StandaloneSubcommand::Create(options) => {
-            let args = options.into_args(|create| create);
-            output::line(&launch::create(client, args, true).await?)?;
+        StandaloneCommand::Run(args) => launch::run(client, *args).await,
+        StandaloneCommand::Create(args) => {
+            output::line(&launch::create(client, *args, true).await?)?;
             Ok(ExitCode::SUCCESS)
         }
-        StandaloneSubcommand::Start(args) => launch::start(client, args).await,
-        StandaloneSubcommand::Attach(args) => launch::attach(client, args).await,
-        StandaloneSubcommand::Stop(args) => stop(client, &args, false).await,
-        StandaloneSubcommand::Restart(args) => stop(client, &args, true).await,
-        StandaloneSubcommand::Rm(args) => remove(client, &args).await,
-        StandaloneSubcommand::Wait { containers } => {
+        StandaloneCommand::Start(args) => launch::start(client, args).await,
+        StandaloneCommand::Attach(args) => launch::attach(client, args).await,
+        StandaloneCommand::Stop(args) => stop(client, &args, false).await,
+        StandaloneCommand::Restart(args) => stop(client, &args, true).await,
+        StandaloneCommand::Rm(args) => remove(client, &args).await,
+        StandaloneCommand::Wait { containers } => {
             for_each(&containers, |it| wait(client, it)).await
         }
-        StandaloneSubcommand::Rename { container, name } => {
+        StandaloneCommand::Rename { container, name } => {
             let request = wire::RenameContainerRequest {
                 reference: container,
                 name,
             };
-            client.api().call(rpc::RENAME_CONTAINER, &request).await?;
+            client.call(rpc::RENAME_CONTAINER, &request).await?;
             Ok(ExitCode::SUCCESS)
         }
-        StandaloneSubcommand::Update(args) => update(client, &args).await,
-        StandaloneSubcommand::Commit(args) => commit::run(client, args).await,
-        StandaloneSubcommand::Cp(args) => copy::cp(client, args).await,
-        StandaloneSubcommand::Export { output, container } => {
+        StandaloneCommand::Update(args) => update(client, &args).await,
+        StandaloneCommand::Commit(args) => commit::run(client, args).await,
+        StandaloneCommand::Cp(args) => copy::cp(client, args).await,
+        StandaloneCommand::Export { output, container } => {
             copy::export(client, container, output).await
         }
-        StandaloneSubcommand::Diff { container } => copy::diff(client, container).await,
-        StandaloneSubcommand::Port { container, port } => ports(client, container, port).await,
+        StandaloneCommand::Diff { container } => copy::diff(client, container).await,
+        StandaloneCommand::Port { container, port } => ports(client, container, port).await,
     }
 }
 
@@ -89,7 +81,7 @@ async fn update(client: &Client, args: &UpdateArgs) -> anyhow::Result<ExitCode> 
             restart: args.restart.map(|it| it.to_string()).unwrap_or_default(),
             resources: Some(resources.into()),
         };
-        client.api().call(rpc::UPDATE_CONTAINER, &request).await?;
+        client.call(rpc::UPDATE_CONTAINER, &request).await?;
         Ok(output::line(&reference)?)
     })
     .await
@@ -109,13 +101,9 @@ async fn stop(client: &Client, args: &StopArgs, starts: bool) -> anyhow::Result<
             timeout_ms: args.timeout.map(millis),
         };
         let failure = if starts {
-            client
-                .api()
-                .call(rpc::RESTART_CONTAINER, &request)
-                .await?
-                .failure
+            client.call(rpc::RESTART_CONTAINER, &request).await?.failure
         } else {
-            client.api().call(rpc::STOP_CONTAINER, &request).await?;
+            client.call(rpc::STOP_CONTAINER, &request).await?;
             None
         };
         match failure {
@@ -143,7 +131,7 @@ async fn remove(client: &Client, args: &RmArgs) -> anyhow::Result<ExitCode> {
             force: args.force,
             volumes: args.volumes,
         };
-        match client.api().call(rpc::REMOVE_CONTAINER, &request).await {
+        match client.call(rpc::REMOVE_CONTAINER, &request).await {
             Ok(_) => Ok(output::line(&reference)?),
             Err(error) if args.force && error.code == Code::NotFound => {
                 output::notice(&error.to_string());
@@ -160,7 +148,7 @@ async fn wait(client: &Client, reference: String) -> anyhow::Result<()> {
         reference,
         condition: wire::WaitCondition::Unspecified.into(),
     };
-    let mut exits = client.api().stream(rpc::WAIT_CONTAINER, &request).await?;
+    let mut exits = client.stream(rpc::WAIT_CONTAINER, &request).await?;
     match exits.message().await? {
         Some(exit) => Ok(output::line(&exit.code.to_string())?),
         None => bail!("the connection to the daemon ended before the container exited"),
@@ -175,7 +163,7 @@ async fn ports(
     let wanted = only.as_deref().map(read::target_port).transpose();
     let wanted = wanted.map_err(anyhow::Error::msg)?;
     let request = wire::InspectContainerRequest { reference };
-    let details = client.api().call(rpc::INSPECT_CONTAINER, &request).await?;
+    let details = client.call(rpc::INSPECT_CONTAINER, &request).await?;
     let entry = details.container.unwrap_or_default();
     let mut ports: Vec<PortSpec> = super::docker::published_ports(&entry)?;
     ports.retain(|it| wanted.is_none_or(|wanted| wanted == (it.target, it.protocol)));

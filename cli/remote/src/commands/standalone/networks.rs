@@ -11,7 +11,7 @@ type Exposed = Vec<String>;
 
 /// The networks of a standalone container.
 #[derive(Args, Debug)]
-pub struct NetworkArgs {
+pub(crate) struct NetworkArgs {
     /// bridge, host, none, container:NAME, or a user-defined bridge or attachable overlay as NAME or
     /// `name=NAME[,alias=ALIAS][,ip=ADDRESS][,mac-address=MAC]` [default: bridge].
     #[arg(long, alias = "net", value_name = "NETWORK", value_parser = endpoint)]

@@ -15,7 +15,7 @@ use crate::output::size::decimal;
 ///
 /// # Errors
 /// Fails if a filter is invalid or the daemon cannot be asked.
-pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     let options = prune_options(&args.filter)?;
     let prompt =
         "This removes the stopped standalone containers of this node. Are you sure? [y/N] ";
@@ -33,6 +33,6 @@ pub(in crate::commands) async fn prune_now(
     client: &Client,
     options: &PruneOptions,
 ) -> anyhow::Result<u64> {
-    let prune = Prune::containers(&client.api(), options).await?;
-    Ok(run_prune(prune).await?.bytes)
+    let prune = Prune::containers(client, options).await?;
+    run_prune(prune).await
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec};
-use skep_proto::standalone::{StandaloneOptions, StandaloneSpec, stop_timeout};
+use skep_proto::standalone::{CGROUPNS_LABEL, StandaloneOptions, StandaloneSpec, stop_timeout};
 
 use super::args::CreateArgs;
 use crate::commands::objects::labels;
@@ -16,11 +16,16 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
         args.container.secret.is_empty() && args.container.config.is_empty(),
         "only services can use secrets and configs; mount a file instead"
     );
+    let plugin = args
+        .volume_driver
+        .filter(|driver| !matches!(driver.as_str(), "" | "local"));
     let mut create_sources = Vec::new();
     for mount in &mut args.container.volume {
         resolve_relative(mount)?;
-        if let MountSource::Bind { path, .. } = &mount.source {
-            create_sources.push(path.clone());
+        match &mut mount.source {
+            MountSource::Bind { path, .. } => create_sources.push(path.clone()),
+            MountSource::Volume(volume) if plugin.is_some() => volume.driver.clone_from(&plugin),
+            _ => {}
         }
     }
     let (image, command) = args.program.split_first().context("an image is required")?;
@@ -29,6 +34,9 @@ pub(super) fn build(mut args: CreateArgs, attaches: bool) -> anyhow::Result<Stan
     container.env = args.env.into_iter().filter_map(with_value).collect();
     container.labels =
         labels(&[read_entries("--label-file", &args.label_file)?, args.label].concat())?;
+    if let Some(mode) = args.cgroupns {
+        container.labels.insert(CGROUPNS_LABEL.to_owned(), mode);
+    }
     container.hostname = args.hostname;
     container.tty = args.tty;
     container.stop_signal = args.stop_signal;
@@ -117,6 +125,22 @@ mod tests {
         assert_eq!(options.create_sources, [here.to_str().unwrap()]);
         assert!(options.stdin_once && !options.auto_remove);
         assert!(!spec("-di alpine").unwrap().options.stdin_once);
+    }
+
+    #[test]
+    fn flags_set_labels_and_volume_drivers() {
+        let line =
+            "--cgroupns host --security-opt apparmor:unconfined --volume-driver disk -v a:/a app";
+        let container = spec(line).unwrap().task.container;
+        assert_eq!(container.labels[CGROUPNS_LABEL], "host");
+        assert_eq!(container.labels["skep.apparmor"], "unconfined");
+        let MountSource::Volume(volume) = &container.mounts[0].source else {
+            panic!("{:?}", container.mounts)
+        };
+        assert_eq!(volume.driver.as_deref(), Some("disk"));
+
+        let container = spec("app --cgroupns host").unwrap().task.container;
+        assert!(container.labels.is_empty());
     }
 
     #[test]

@@ -64,7 +64,7 @@ impl Addresses {
             return Ok(());
         };
         let request = wire::SetDataPathRequest { address };
-        let set = client.api().call(rpc::SET_DATA_PATH, &request).await;
+        let set = client.call(rpc::SET_DATA_PATH, &request).await;
         set.map(drop).context(
             "this node is in the cluster, but its overlay traffic uses the advertise address, not --data-path-addr",
         )

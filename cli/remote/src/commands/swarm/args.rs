@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::Ipv4Net;
+use skep_machine::listen_addr::AddressArgs;
 use skep_proto::node::Availability;
 use skep_proto::option::ON_VOLUME_LOSS;
 
-use super::listen_args::AddressArgs;
-use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::objects::{InspectArgs, ListArgs, NamingArgs};
 use crate::args::options::option_parser;
 use crate::args::read;
-use crate::commands::task::args::NamingArgs;
-pub use crate::compat::grammar::{NodeCommand, SwarmCommand};
 
 /// The subcommands of `skep swarm` that call the daemon.
 #[derive(Subcommand, Debug)]
@@ -41,16 +39,7 @@ pub(crate) enum SwarmRequest {
     /// Print or rotate the unlock key.
     UnlockKey(UnlockKeyArgs),
     /// Update cluster settings.
-    Update {
-        #[command(flatten)]
-        args: ClusterArgs,
-        /// The default for services: wait for a lost volume, or start with an empty one.
-        #[arg(long, value_name = "VALUE", group = "ClusterArgs", value_parser = option_parser(&ON_VOLUME_LOSS))]
-        on_volume_loss: Option<String>,
-        /// Encrypt all traffic between nodes with WireGuard: routes, published ports and overlay networks. No task restarts.
-        #[arg(long, value_name = "BOOL", group = "ClusterArgs", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-        encrypt: Option<bool>,
-    },
+    Update(ClusterArgs),
     /// Write a backup of the cluster state and keys. Run it on a manager.
     Backup(BackupArgs),
     /// Restore a backup, with this node as the only manager. The node must not be in a cluster.
@@ -63,7 +52,7 @@ pub(crate) enum SwarmRequest {
 
 /// Arguments of `skep swarm ca`.
 #[derive(Args, Debug)]
-pub struct CaArgs {
+pub(crate) struct CaArgs {
     /// Replace the root CA.
     #[arg(long)]
     pub rotate: bool,
@@ -80,7 +69,7 @@ pub struct CaArgs {
 
 /// Arguments of `skep swarm backup`.
 #[derive(Args, Debug)]
-pub struct BackupArgs {
+pub(crate) struct BackupArgs {
     /// File to create, with mode 0600; `-` is standard output. It gives full access to the cluster, so store it as a
     /// secret.
     #[arg(long, short, value_name = "FILE")]
@@ -89,7 +78,7 @@ pub struct BackupArgs {
 
 /// Arguments of `skep swarm restore`.
 #[derive(Args, Debug)]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// File written by `skep swarm backup`.
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
@@ -101,7 +90,7 @@ pub struct RestoreArgs {
 /// Arguments of `skep swarm init`.
 #[derive(Args, Debug)]
 #[command(after_help = "Example:\n  skep swarm init --advertise-addr 192.0.2.10")]
-pub struct InitArgs {
+pub(crate) struct InitArgs {
     /// Recover from a lost quorum, with this node as the only manager. Containers, services and settings stay; other
     /// managers return as workers.
     #[arg(
@@ -152,7 +141,7 @@ pub struct InitArgs {
 
 /// Arguments of `skep swarm join`.
 #[derive(Args, Debug)]
-pub struct JoinArgs {
+pub(crate) struct JoinArgs {
     /// Join token, from `skep swarm join-token`.
     #[arg(long, value_name = "TOKEN")]
     pub token: String,
@@ -172,7 +161,7 @@ pub struct JoinArgs {
 
 /// The role of a node.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RoleArg {
+pub(crate) enum RoleArg {
     /// Runs tasks.
     Worker,
     /// Runs tasks and takes part in Raft.
@@ -181,7 +170,7 @@ pub enum RoleArg {
 
 /// Arguments of `skep swarm join-token`.
 #[derive(Args, Debug)]
-pub struct JoinTokenArgs {
+pub(crate) struct JoinTokenArgs {
     /// Role of the joining node.
     #[arg(value_enum)]
     pub role: RoleArg,
@@ -196,7 +185,7 @@ pub struct JoinTokenArgs {
 /// Arguments of `skep swarm update`. Settings without a flag are unchanged.
 #[derive(Args, Debug)]
 #[group(required = true, multiple = true)]
-pub struct ClusterArgs {
+pub(crate) struct ClusterArgs {
     /// Heartbeat period.
     #[arg(long, visible_alias = "dispatcher-heartbeat", value_name = "DURATION", value_parser = read::duration)]
     pub heartbeat_period: Option<Duration>,
@@ -232,11 +221,17 @@ pub struct ClusterArgs {
     /// Enable or disable autolock. Enabling it prints a new unlock key.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub autolock: Option<bool>,
+    /// The default for services: wait for a lost volume, or start with an empty one.
+    #[arg(long, value_name = "VALUE", value_parser = option_parser(&ON_VOLUME_LOSS))]
+    pub on_volume_loss: Option<String>,
+    /// Encrypt all traffic between nodes with WireGuard: routes, published ports and overlay networks. No task restarts.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub encrypt: Option<bool>,
 }
 
 /// Arguments of `skep swarm unlock-key`.
 #[derive(Args, Debug)]
-pub struct UnlockKeyArgs {
+pub(crate) struct UnlockKeyArgs {
     /// Print only the key.
     #[arg(long, short)]
     pub quiet: bool,
@@ -247,7 +242,7 @@ pub struct UnlockKeyArgs {
 
 /// Arguments of `skep swarm leave`.
 #[derive(Args, Debug)]
-pub struct LeaveArgs {
+pub(crate) struct LeaveArgs {
     /// Leave even if the cluster loses its quorum or its last manager.
     #[arg(long, short)]
     pub force: bool,
@@ -262,12 +257,7 @@ pub(crate) enum NodeRequest {
     /// Display detailed information on nodes; `self` is this node.
     Inspect(InspectArgs),
     /// List the tasks on nodes [default: this node].
-    Ps {
-        #[command(flatten)]
-        args: NodePsArgs,
-        #[command(flatten)]
-        naming: NamingArgs,
-    },
+    Ps(NodePsArgs),
     /// Update a node's role, labels or availability.
     Update(NodeUpdateArgs),
     /// Promote workers to managers.
@@ -276,13 +266,7 @@ pub(crate) enum NodeRequest {
     Demote(RoleArgs),
     /// Move a node's tasks elsewhere, starting each replacement first; tasks that write to volumes or bind mounts stop
     /// first.
-    Drain {
-        #[command(flatten)]
-        args: DrainArgs,
-        /// Show what it would cost, and change nothing.
-        #[arg(long)]
-        plan: bool,
-    },
+    Drain(DrainArgs),
     /// Wait for a node's maintenance turn, and run a program that may stop or reboot the node.
     ///
     /// The program runs on this machine. The command then waits until the node and the services are healthy, and exits with
@@ -295,13 +279,15 @@ pub(crate) enum NodeRequest {
 
 /// Arguments of `skep node ps`.
 #[derive(Args, Debug)]
-pub struct NodePsArgs {
+pub(crate) struct NodePsArgs {
     /// IDs, ID prefixes, host names or `self`.
     #[arg(default_value = "self", value_name = "NODE")]
     pub nodes: Vec<String>,
     /// Output options.
     #[command(flatten)]
     pub list: ListArgs,
+    #[command(flatten)]
+    pub naming: NamingArgs,
 }
 
 /// The availability of a node.
@@ -327,7 +313,7 @@ impl From<AvailabilityArg> for Availability {
 
 /// Arguments of `skep node promote` and `skep node demote`.
 #[derive(Args, Debug)]
-pub struct RoleArgs {
+pub(crate) struct RoleArgs {
     /// IDs, ID prefixes, host names or `self`.
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
@@ -335,7 +321,7 @@ pub struct RoleArgs {
 
 /// Arguments of `skep node update`.
 #[derive(Args, Debug)]
-pub struct NodeUpdateArgs {
+pub(crate) struct NodeUpdateArgs {
     /// ID, ID prefix, host name or `self`.
     pub node: String,
     /// Availability of the node.
@@ -382,7 +368,7 @@ pub(crate) struct MaintainArgs {
 /// Exits with 0 when the node is drained (without --wait, when the drain has started), with 1 if the drain is refused
 /// or cancelled or a replacement task fails permanently, and with 124 on timeout; the drain then continues.
 #[derive(Args, Debug)]
-pub struct DrainArgs {
+pub(crate) struct DrainArgs {
     /// ID, ID prefix, host name or `self`.
     pub node: String,
     /// Wait until the node runs no tasks and, without --force, until their replacements run.
@@ -397,11 +383,14 @@ pub struct DrainArgs {
     /// Stop all tasks at once, even those that no other node can take.
     #[arg(long, short)]
     pub force: bool,
+    /// Show what it would cost, and change nothing.
+    #[arg(long)]
+    pub plan: bool,
 }
 
 /// Arguments of `skep node rm`.
 #[derive(Args, Debug)]
-pub struct NodeRmArgs {
+pub(crate) struct NodeRmArgs {
     /// IDs, ID prefixes or host names.
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,

@@ -15,10 +15,10 @@ use skep_proto::wire;
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
 use super::backup_file::Backup;
-use super::listen_args::AddressArgs;
 use crate::commands::client::Client;
 use crate::commands::{encryption, rows};
 use crate::output;
+use skep_machine::listen_addr::AddressArgs;
 
 /// The chunk size in bytes.
 const CHUNK: usize = 256 << 10;
@@ -26,7 +26,7 @@ const CHUNK: usize = 256 << 10;
 const MODE: u32 = 0o600;
 
 /// Writes a backup to a temporary file, verifies it, and moves it into place.
-pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode> {
     if args.output == Path::new("-") {
         if std::io::stdout().is_terminal() {
             bail!("refusing to write a backup to a terminal: use -o FILE, or redirect the output");
@@ -67,7 +67,6 @@ pub async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode
 
 async fn receive(client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {
     let mut chunks = client
-        .api()
         .stream(rpc::BACK_UP_CLUSTER, &wire::BackupRequest {})
         .await?;
     while let Some(chunk) = chunks.message().await? {
@@ -125,7 +124,7 @@ impl Drop for PartialFile {
 }
 
 /// Verifies a backup and sends it to the daemon.
-pub async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
     let addresses = Addresses::read(client, &args.door)?;
     let backup = read(&args.file)?;
     let file =
@@ -167,7 +166,6 @@ async fn send(
     };
     let chunks = std::iter::once(first).chain(chunks(file));
     let response = client
-        .api()
         .upload(rpc::RESTORE_CLUSTER, tokio_stream::iter(chunks))
         .await?;
     output::notice(&tokens);
@@ -216,13 +214,13 @@ fn chunks(mut file: impl Read) -> impl Iterator<Item = wire::RestoreChunk> {
         bytes.truncate(read);
         Some(wire::RestoreChunk {
             bytes,
-            ..v1::RestoreChunk::default()
+            ..wire::RestoreChunk::default()
         })
     })
 }
 
 /// Prints that this node is the only manager, and how to add more.
-pub fn report_recovered(response: &wire::InitAnswer) -> anyhow::Result<ExitCode> {
+pub(crate) fn report_recovered(response: &wire::InitAnswer) -> anyhow::Result<ExitCode> {
     let node = wire::id::<NodeId>(&response.node, "node")?;
     let cluster = wire::id::<ClusterId>(&response.cluster, "cluster")?;
     let manager = SocketAddr::try_from(response.advertise.clone().unwrap_or_default())?;

@@ -20,8 +20,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
-    let cluster = client.api().query(rpc::GET_CLUSTER).await?;
+pub(crate) async fn print(client: &Client) -> anyhow::Result<ExitCode> {
+    let cluster = client.query(rpc::GET_CLUSTER).await?;
     output::line(pem(&cluster.root).trim_end())?;
     Ok(ExitCode::SUCCESS)
 }
@@ -30,7 +30,7 @@ pub async fn print(client: &Client) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<ExitCode> {
     let expiry = args.cert_expiry.map(|it| it.as_millis());
     let begin = wire::SwarmRootRequest {
         force_rotate: None,
@@ -63,7 +63,7 @@ async fn request_root(
     client: &Client,
     message: &wire::SwarmRootRequest,
 ) -> anyhow::Result<wire::SwarmRootAnswer> {
-    Ok(client.api().call(rpc::SWARM_ROOT, message).await?)
+    Ok(client.call(rpc::SWARM_ROOT, message).await?)
 }
 
 /// Formats the rotation's progress in Docker's wording.

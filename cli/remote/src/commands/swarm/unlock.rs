@@ -15,8 +15,8 @@ use crate::terminal::NoEcho;
 use skep_fs::input;
 
 /// Unlocks this manager with a key from the terminal or standard input.
-pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
-    let status = client.api().query(rpc::STATUS).await?;
+pub(crate) async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
+    let status = client.query(rpc::STATUS).await?;
     match status.state() {
         wire::LocalState::Locked => {}
         wire::LocalState::Inactive => bail!("this node is not in a cluster"),
@@ -26,7 +26,7 @@ pub async fn unlock(client: &Client) -> anyhow::Result<ExitCode> {
     let message = wire::UnlockRequest {
         key: key.to_string(),
     };
-    client.api().call(rpc::UNLOCK, &message).await?;
+    client.call(rpc::UNLOCK, &message).await?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -47,7 +47,7 @@ fn read() -> anyhow::Result<UnlockKey> {
 }
 
 /// Prints the unlock key, after rotating it if requested.
-pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCode> {
     let response = fetch_key(client, args.rotate).await?;
     if response.key.is_empty() {
         bail!(
@@ -68,22 +68,22 @@ pub async fn key(client: &Client, args: &UnlockKeyArgs) -> anyhow::Result<ExitCo
     Ok(ExitCode::SUCCESS)
 }
 
-pub async fn fetch_key(client: &Client, rotate: bool) -> anyhow::Result<wire::UnlockKeyAnswer> {
+pub(crate) async fn fetch_key(
+    client: &Client,
+    rotate: bool,
+) -> anyhow::Result<wire::UnlockKeyAnswer> {
     let message = wire::UnlockKeyRequest {
         rotate,
         ..Default::default()
     };
-    Ok(client.api().call(rpc::UNLOCK_KEY, &message).await?)
+    Ok(client.call(rpc::UNLOCK_KEY, &message).await?)
 }
 
-/// Reports the result of changing autolock. An older manager silently ignores the setting.
-pub async fn report_autolock(client: &Client, requested: bool, is: bool) -> anyhow::Result<()> {
-    if requested != is {
-        bail!("the leader runs an older release, which does not support autolock; upgrade it");
-    }
+/// Reports the result of changing autolock.
+pub(crate) async fn report_autolock(client: &Client, enabled: bool) -> anyhow::Result<()> {
     let response = fetch_key(client, false).await?;
     warn_of(&response.away);
-    if requested {
+    if enabled {
         output::line("")?;
         print_key(&response.key)?;
     }
@@ -101,7 +101,7 @@ fn warn_of(away: &[String]) {
 }
 
 /// Prints the unlock key with instructions.
-pub fn print_key(key: &str) -> anyhow::Result<()> {
+pub(crate) fn print_key(key: &str) -> anyhow::Result<()> {
     output::line(&format!(
         "A manager is locked when its daemon starts. To unlock it, run 'skep swarm unlock' on it and\nenter this \
          key:\n\n    {key}\n\nStore it in a password manager: it cannot be shown again while all managers are \

@@ -5,12 +5,10 @@ use clap::{Args, Subcommand};
 use crate::args::objects::ListArgs;
 use crate::args::{Format, read};
 use crate::commands::events::args::EventsArgs;
-#[doc(hidden)]
-pub use crate::compat::in_commands_system_args::*;
 
 /// Subcommands of `skep system`.
 #[derive(Subcommand, Debug)]
-pub enum SystemCommand {
+pub(crate) enum SystemCommand {
     /// Stream cluster events.
     Events(EventsArgs),
     /// Display information on this node, its cluster and its kernel.
@@ -25,7 +23,7 @@ pub enum SystemCommand {
 
 /// Arguments of `skep system dial-stdio`.
 #[derive(Args, Debug)]
-pub struct DialStdioArgs {
+pub(crate) struct DialStdioArgs {
     /// Connect to the socket that serves discovery only.
     #[arg(long)]
     pub read_only: bool,
@@ -33,7 +31,7 @@ pub struct DialStdioArgs {
 
 /// Arguments of `skep system df`.
 #[derive(Args, Debug)]
-pub struct DfArgs {
+pub(crate) struct DfArgs {
     /// Show each image, container and volume.
     #[arg(long, short)]
     pub verbose: bool,
@@ -44,7 +42,7 @@ pub struct DfArgs {
 
 /// Arguments of `skep system prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Also remove tagged images.
     #[arg(long, short)]
     pub all: bool,
@@ -61,7 +59,7 @@ pub struct PruneArgs {
 
 /// Arguments of `skep system info`.
 #[derive(Args, Debug)]
-pub struct InfoArgs {
+pub(crate) struct InfoArgs {
     /// `json`, or a template such as `{{.Swarm.NodeID}}`.
     #[arg(long, short, value_name = "FORMAT")]
     pub format: Option<Format>,

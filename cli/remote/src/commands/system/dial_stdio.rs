@@ -21,7 +21,7 @@ pub(super) async fn run(client: &Client, args: DialStdioArgs) -> anyhow::Result<
         client.ssh().is_none(),
         "dial-stdio needs the daemon of this machine; use: skep --context default"
     );
-    let machine = client.api().query(rpc::DESCRIBE).await?;
+    let machine = client.query(rpc::DESCRIBE).await?;
     let socket = match args.read_only {
         true => ApiSocket::ReadOnly,
         false => ApiSocket::Full,

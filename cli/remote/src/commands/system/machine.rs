@@ -27,15 +27,15 @@ struct SystemInfo {
 }
 
 async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
-    let status = client.api().query(rpc::STATUS).await?;
-    let machine = client.api().query(rpc::DESCRIBE).await?;
+    let status = client.query(rpc::STATUS).await?;
+    let machine = client.query(rpc::DESCRIBE).await?;
     // A stale read works on a manager without a quorum.
     let stale = wire::ListNodesRequest {
         read: Some(wire::Read { stale: true }),
         references: Vec::new(),
     };
     let nodes = if status.role() == wire::Role::Manager {
-        client.api().once().call(rpc::LIST_NODES, &stale).await.ok()
+        client.once().call(rpc::LIST_NODES, &stale).await.ok()
     } else {
         None
     };
@@ -58,7 +58,7 @@ async fn fetch_info(client: &Client) -> anyhow::Result<SystemInfo> {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn about(client: &Client, args: InfoArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn about(client: &Client, args: InfoArgs) -> anyhow::Result<ExitCode> {
     let about = fetch_info(client).await?;
     let shown = fields(&about)?;
     match args.format {
@@ -249,14 +249,14 @@ fn reclaimable(row: &UsageRow) -> String {
 }
 
 async fn fetch_usage(client: &Client) -> anyhow::Result<wire::StoredAnswer> {
-    Ok(client.api().query(rpc::STORED).await?)
+    Ok(client.query(rpc::STORED).await?)
 }
 
 /// Runs `skep system df`.
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
     let stored = fetch_usage(client).await?;
     if args.verbose {
         return usage::show(client, &stored, &args.list).await;
@@ -277,9 +277,8 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
         row("Local Volumes", stored.volumes),
         row("Build Cache", stored.build_cache),
     ];
-    // An older daemon, or one that is reached with a token, does not tell.
+    // The other rows are of use without this one.
     let staging = client
-        .api()
         .query(rpc::GET_STAGING_USAGE)
         .await
         .unwrap_or_default();
@@ -304,7 +303,7 @@ pub async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode> {
     let images = if args.all {
         "all unused images"
     } else {
@@ -344,8 +343,8 @@ pub async fn prune(client: &Client, args: PruneArgs) -> anyhow::Result<ExitCode>
 
 /// Removes the unused anonymous volumes, and returns the bytes that they took.
 async fn prune_volumes(client: &Client) -> anyhow::Result<u64> {
-    let prune = Prune::volumes(&client.api(), &prune_options(&[])?).await?;
-    Ok(run_prune(prune).await?.bytes)
+    let prune = Prune::volumes(client, &prune_options(&[])?).await?;
+    run_prune(prune).await
 }
 
 #[cfg(test)]

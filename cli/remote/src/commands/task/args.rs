@@ -3,29 +3,12 @@
 use clap::{Args, Subcommand};
 
 use crate::args::objects::{InspectArgs, ListArgs};
-use crate::commands::exec::args::ExecArgs;
+use crate::commands::exec::args::{ExecArgs, ProcessArgs};
 use crate::commands::logs::args::LogsArgs;
-
-/// All subcommands of `skep task`.
-#[derive(Subcommand, Debug)]
-pub(crate) enum TaskSubcommand {
-    #[command(flatten)]
-    Released(TaskCommand),
-    /// Run another image in the process and network namespaces of a task.
-    ///
-    /// The task's files are in $TASK_ROOT. The container is removed when its command or this client ends.
-    /// Tools such as jcmd need the task's user, and a link from /tmp to their socket in $TASK_ROOT/tmp.
-    Debug(super::debug::DebugArgs),
-    /// Copy files between a task on any node and this machine.
-    ///
-    /// CONTAINER is a service, a slot such as web.1, or a task. A task that has ended can be read for as long as
-    /// service ps lists it.
-    Cp(crate::commands::standalone::args::CpArgs),
-}
 
 /// Subcommands of `skep task`.
 #[derive(Subcommand, Debug)]
-pub enum TaskCommand {
+pub(crate) enum TaskCommand {
     /// List all tasks in the cluster.
     Ls(ListArgs),
     /// Display detailed information on tasks.
@@ -36,11 +19,21 @@ pub enum TaskCommand {
     Exec(ExecArgs),
     /// Explain why a task is not running, and the smallest change that would schedule it.
     Why(WhyArgs),
+    /// Run another image in the process and network namespaces of a task.
+    ///
+    /// The task's files are in $TASK_ROOT. The container is removed when its command or this client ends.
+    /// Tools such as jcmd need the task's user, and a link from /tmp to their socket in $TASK_ROOT/tmp.
+    Debug(DebugArgs),
+    /// Copy files between a task on any node and this machine.
+    ///
+    /// CONTAINER is a service, a slot such as web.1, or a task. A task that has ended can be read for as long as
+    /// service ps lists it.
+    Cp(crate::commands::standalone::args::CpArgs),
 }
 
 /// Arguments of `skep task why`.
 #[derive(Args, Debug)]
-pub struct WhyArgs {
+pub(crate) struct WhyArgs {
     /// Task ID, ID prefix or name, such as web.1.
     pub task: String,
     /// Output format.
@@ -48,10 +41,20 @@ pub struct WhyArgs {
     pub format: crate::args::Format,
 }
 
-/// The flag that the `ps` commands of services, nodes and stacks share.
-#[derive(Args, Debug, Default)]
-pub(crate) struct NamingArgs {
-    /// Show the IDs of services and nodes instead of their names.
+/// Arguments of `skep task debug`.
+#[derive(Args, Debug)]
+pub(crate) struct DebugArgs {
+    /// The image with the tools.
+    #[arg(long, default_value = "busybox")]
+    pub(crate) image: String,
+    /// Send your login for the image's registry to the node.
     #[arg(long)]
-    pub(crate) no_resolve: bool,
+    pub(crate) with_registry_auth: bool,
+    #[command(flatten)]
+    pub(crate) process: ProcessArgs,
+    /// A service, a slot such as web.1, or a task.
+    pub(crate) task: String,
+    /// Command and arguments [default: the image's, run interactively].
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub(crate) command: Vec<String>,
 }

@@ -3,31 +3,14 @@
 use std::io::{self, IsTerminal};
 use std::process::ExitCode;
 
-use clap::Args;
 use futures_util::{StreamExt, stream};
 use skep_client::rpc;
 use skep_proto::wire;
 
+use super::args::DebugArgs;
 use crate::commands::client::Client;
-use crate::commands::exec::owned::{self, ProcessArgs};
+use crate::commands::exec::owned;
 use crate::{login, output};
-
-#[derive(Args, Debug)]
-pub(crate) struct DebugArgs {
-    /// The image with the tools.
-    #[arg(long, default_value = "busybox")]
-    image: String,
-    /// Send your login for the image's registry to the node.
-    #[arg(long)]
-    with_registry_auth: bool,
-    #[command(flatten)]
-    process: ProcessArgs,
-    /// A service, a slot such as web.1, or a task.
-    task: String,
-    /// Command and arguments [default: the image's, run interactively].
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-    command: Vec<String>,
-}
 
 pub(super) async fn run(client: &Client, mut args: DebugArgs) -> anyhow::Result<ExitCode> {
     if args.command.is_empty() {
@@ -58,9 +41,7 @@ pub(super) async fn run(client: &Client, mut args: DebugArgs) -> anyhow::Result<
             input: Some(input),
             ..Default::default()
         });
-        client
-            .api()
-            .exchange(rpc::DEBUG_TASK, stream::iter([first]).chain(rest))
+        client.exchange(rpc::DEBUG_TASK, stream::iter([first]).chain(rest))
     })
     .await
 }

@@ -1,7 +1,5 @@
 //! The table of tasks, which says why a task is not running yet.
 
-use serde::Serialize;
-
 use super::capital;
 use crate::args::objects::ListArgs;
 use crate::commands::rows::{TaskRow, ago};
@@ -10,51 +8,35 @@ use crate::output::{self, Column, Format, ListLayout};
 /// Beside a table in a pipe, this many notes are printed.
 const MAX_NOTES: usize = 10;
 
-/// A task in a list. [`TaskRow`] is released and cannot grow.
-#[derive(Serialize, Debug)]
-struct Row {
-    #[serde(flatten)]
-    task: TaskRow,
-    /// Why it should run and does not yet; empty if its error says so.
-    #[serde(skip)]
-    delay: String,
+/// What the node says of a task that runs, such as that its volume is new.
+fn remark(row: &TaskRow) -> &str {
+    let runs = row.state == "running" && row.desired == "running";
+    if runs { &row.message } else { "" }
 }
 
-impl Row {
-    /// What the node says of a task that runs, such as that its volume is new.
-    fn remark(&self) -> &str {
-        let runs = self.task.state == "running" && self.task.desired == "running";
-        if runs { &self.task.message } else { "" }
-    }
-}
-
-const ID: Column<Row> = ("ID", |row, width| width.id(&row.task.id));
-const NAME: Column<Row> = ("NAME", |row, _| row.task.name.clone());
-const IMAGE: Column<Row> = ("IMAGE", |row, _| row.task.image.clone());
-const NODE: Column<Row> = ("NODE", |row, _| row.task.node.clone());
-const DESIRED: Column<Row> = ("DESIRED STATE", |row, _| capital(&row.task.desired));
-const CURRENT: Column<Row> = ("CURRENT STATE", |row, _| {
-    let canary = if row.task.canary { " (canary)" } else { "" };
-    format!(
-        "{} {}{canary}",
-        capital(&row.task.state),
-        ago(&row.task.since)
-    )
+const ID: Column<TaskRow> = ("ID", |row, width| width.id(&row.id));
+const NAME: Column<TaskRow> = ("NAME", |row, _| row.name.clone());
+const IMAGE: Column<TaskRow> = ("IMAGE", |row, _| row.image.clone());
+const NODE: Column<TaskRow> = ("NODE", |row, _| row.node.clone());
+const DESIRED: Column<TaskRow> = ("DESIRED STATE", |row, _| capital(&row.desired));
+const CURRENT: Column<TaskRow> = ("CURRENT STATE", |row, _| {
+    let canary = if row.canary { " (canary)" } else { "" };
+    format!("{} {}{canary}", capital(&row.state), ago(&row.since))
 });
-const ERROR: Column<Row> = ("ERROR", |row, width| width.reason(&row.task.error));
-const PORTS: Column<Row> = ("PORTS", |row, _| output::ports::joined(&row.task.ports));
+const ERROR: Column<TaskRow> = ("ERROR", |row, width| width.reason(&row.error));
+const PORTS: Column<TaskRow> = ("PORTS", |row, _| output::ports::joined(&row.ports));
 
-const NOTE: Column<Row> = ("NOTE", |row, width| {
-    width.reason(&[row.delay.as_str(), row.remark()].concat())
+const NOTE: Column<TaskRow> = ("NOTE", |row, width| {
+    width.reason(&[row.delay.as_str(), remark(row)].concat())
 });
-const TERMINAL_COLUMNS: &[Column<Row>] =
+const TERMINAL_COLUMNS: &[Column<TaskRow>] =
     &[ID, NAME, IMAGE, NODE, DESIRED, CURRENT, ERROR, NOTE, PORTS];
 
 /// Scripts count the columns in a pipe, so one column has every reason why a task does not run.
-const ERROR_OR_DELAY: Column<Row> = ("ERROR", |row, width| {
-    width.reason(&[row.task.error.as_str(), &row.delay].concat())
+const ERROR_OR_DELAY: Column<TaskRow> = ("ERROR", |row, width| {
+    width.reason(&[row.error.as_str(), &row.delay].concat())
 });
-const RELEASED_COLUMNS: &[Column<Row>] = &[
+const PIPE_COLUMNS: &[Column<TaskRow>] = &[
     ID,
     NAME,
     IMAGE,
@@ -66,7 +48,7 @@ const RELEASED_COLUMNS: &[Column<Row>] = &[
 ];
 
 /// In templates, the error field holds only the error.
-const FIELDS: &[Column<Row>] = &[ERROR];
+const FIELDS: &[Column<TaskRow>] = &[ERROR];
 
 /// Prints tasks that are sorted by slot, with each slot's newest first.
 pub(super) fn print(tasks: Vec<TaskRow>, args: &ListArgs) -> anyhow::Result<()> {
@@ -76,30 +58,32 @@ pub(super) fn print(tasks: Vec<TaskRow>, args: &ListArgs) -> anyhow::Result<()> 
         columns: if is_for_terminal {
             TERMINAL_COLUMNS
         } else {
-            RELEASED_COLUMNS
+            PIPE_COLUMNS
         },
         fields: FIELDS,
     };
-    output::list(&rows, layout, |row| &row.task.id, args)?;
+    output::list(&rows, layout, |row| &row.id, args)?;
 
     // A new and empty volume may mean that data is missing, which must not go unsaid.
     if args.format == Format::Table && !args.quiet && !is_for_terminal {
         let shown = output::filter::pass(&rows, &args.filter)?.into_iter();
-        for row in shown.filter(|row| !row.remark().is_empty()).take(MAX_NOTES) {
-            let note = format!("Note: {}: {}", row.task.name, row.remark());
+        for row in shown.filter(|row| !remark(row).is_empty()).take(MAX_NOTES) {
+            let note = format!("Note: {}: {}", row.name, remark(row));
             output::notice(&output::escape::inline(&note));
         }
     }
     Ok(())
 }
 
-fn with_delays(tasks: Vec<TaskRow>) -> Vec<Row> {
+fn with_delays(mut tasks: Vec<TaskRow>) -> Vec<TaskRow> {
     let mut delays = Vec::new();
     for slot in tasks.chunk_by(|one, other| one.name == other.name) {
         delays.extend(slot.iter().map(|task| delay(task, slot)));
     }
-    let rows = tasks.into_iter().zip(delays);
-    rows.map(|(task, delay)| Row { task, delay }).collect()
+    for (task, delay) in tasks.iter_mut().zip(delays) {
+        task.delay = delay;
+    }
+    tasks
 }
 
 fn delay(task: &TaskRow, slot: &[TaskRow]) -> String {
@@ -159,6 +143,7 @@ mod tests {
             addresses: Vec::new(),
             canary: false,
             ports: Vec::new(),
+            delay: String::new(),
         }
     }
 
@@ -203,7 +188,7 @@ mod tests {
     #[test]
     fn a_note_is_no_error() {
         let rows = with_delays(vec![task("a", "running", "running", "volume is new", "")]);
-        assert!(!table(&rows, RELEASED_COLUMNS, Width::Short).contains("volume is new"));
+        assert!(!table(&rows, PIPE_COLUMNS, Width::Short).contains("volume is new"));
         assert!(table(&rows, &[NOTE], Width::Short).contains("volume is new"));
     }
 }

@@ -50,7 +50,7 @@ pub(super) async fn run(client: &Client, args: WhyArgs) -> anyhow::Result<ExitCo
         reference: args.task,
         read: None,
     };
-    let response = client.api().call(rpc::WHY_TASK, &message).await?;
+    let response = client.call(rpc::WHY_TASK, &message).await?;
     let nodes = response.nodes.into_iter().map(|node| RefusalRow {
         node: node.name,
         refused_by: node.refused_by,

@@ -8,23 +8,12 @@ use skep_proto::token::{DEFAULT_LIFETIME, ImagePattern, ReplicaRange};
 use skep_proto::unit;
 
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
-pub use crate::compat::grammar::TokenCommand;
-#[doc(hidden)]
-pub use crate::compat::in_commands_token_args::*;
 
 /// Subcommands of `skep token`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum TokenSubcommand {
+pub(crate) enum TokenCommand {
     /// Create an access token; it is printed only once.
-    Create {
-        #[command(flatten)]
-        args: CreateArgs,
-        /// Write a client certificate for DOCKER_CERT_PATH instead of printing a token.
-        #[arg(long, value_name = "DIR", conflicts_with = "output")]
-        docker_certs: Option<PathBuf>,
-        #[command(flatten)]
-        rights: RightsArgs,
-    },
+    Create(CreateArgs),
     /// List access tokens.
     Ls(ListArgs),
     /// Display detailed information on access tokens; the secret is never shown.
@@ -33,27 +22,11 @@ pub(crate) enum TokenSubcommand {
     Rm(RemoveArgs),
 }
 
-/// The rights that [`CreateArgs`] has no flags for.
-#[derive(Args, Debug, Default)]
-pub(crate) struct RightsArgs {
-    /// With --role deploy: allow reading the last output of the failed tasks of its services, which a failed
-    /// rollout then prints.
-    #[arg(long, conflicts_with = "docker_certs")]
-    pub(crate) failure_logs: bool,
-    /// In place of a role: allow deploys, builds, rollbacks, logs and exec in this stack, or with PREFIX* in several; repeatable.
-    #[arg(long, value_name = "STACK", conflicts_with_all = ["role", "service", "image", "replicas", "before_update", "failure_logs"])]
-    pub(crate) stack: Vec<String>,
-    /// With --stack: something outside the stack that it may use, such as host=*.example.com; repeatable. KIND is host, port,
-    /// network, alias, volume, bind, secret, config, image, build, service, label or setting. A refusal names the entry to add.
-    #[arg(long, value_name = "KIND=PATTERN", requires = "stack")]
-    pub(crate) allow: Vec<String>,
-}
-
 /// Arguments of `skep token create`.
 #[derive(Args, Debug)]
 #[command(after_help = "Example, for a CI job that updates one service:\n\
     \x20   skep token create --role deploy --service web --image registry.example.com/web --failure-logs --expires 90d ci > token")]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Token name; events show the caller as token:NAME@ADDRESS.
     #[arg(value_name = "NAME")]
     pub name: String,
@@ -80,11 +53,25 @@ pub struct CreateArgs {
     /// Write the token to this new file, with mode 0600, instead of printing it.
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Write a client certificate for DOCKER_CERT_PATH instead of printing a token.
+    #[arg(long, value_name = "DIR", conflicts_with = "output")]
+    pub docker_certs: Option<PathBuf>,
+    /// With --role deploy: allow reading the last output of the failed tasks of its services, which a failed
+    /// rollout then prints.
+    #[arg(long, conflicts_with = "docker_certs")]
+    pub failure_logs: bool,
+    /// In place of a role: allow deploys, builds, rollbacks, logs and exec in this stack, or with PREFIX* in several; repeatable.
+    #[arg(long, value_name = "STACK", conflicts_with_all = ["role", "service", "image", "replicas", "before_update", "failure_logs"])]
+    pub stack: Vec<String>,
+    /// With --stack: something outside the stack that it may use, such as host=*.example.com; repeatable. KIND is host, port,
+    /// network, alias, volume, bind, secret, config, image, build, service, label or setting. A refusal names the entry to add.
+    #[arg(long, value_name = "KIND=PATTERN", requires = "stack")]
+    pub allow: Vec<String>,
 }
 
 /// The role of an access token.
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TokenRoleArg {
+pub(crate) enum TokenRoleArg {
     /// Everything that is available remotely.
     Admin,
     /// Read everything except secrets.
@@ -95,7 +82,7 @@ pub enum TokenRoleArg {
 
 /// The lifetime of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum TokenLifetime {
+pub(crate) enum TokenLifetime {
     /// Expires after this time.
     For(Duration),
     /// Never expires.

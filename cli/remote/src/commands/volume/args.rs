@@ -6,11 +6,10 @@ use clap::{Args, Subcommand};
 use skep_proto::option::BackupOptions;
 
 use crate::args::objects::{InspectArgs, ListArgs};
-pub use crate::compat::grammar::VolumeCommand;
 
 /// Subcommands of `skep volume`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum VolumeSubcommand {
+pub(crate) enum VolumeCommand {
     /// Create a volume.
     Create(CreateArgs),
     /// List volumes.
@@ -26,13 +25,7 @@ pub(crate) enum VolumeSubcommand {
     Inspect(InspectArgs),
     /// Remove volumes and their data.
     #[command(alias = "remove")]
-    Rm {
-        #[command(flatten)]
-        args: RmArgs,
-        /// Remove the copy on this node, from any manager.
-        #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-        node: Option<String>,
-    },
+    Rm(RmArgs),
     /// Remove unused anonymous volumes.
     Prune(PruneArgs),
     /// Move a volume to another node, with the tasks that use it.
@@ -45,19 +38,7 @@ pub(crate) enum VolumeSubcommand {
     ///
     /// Tasks keep running. Without --consistent, the archive is no snapshot.
     #[command(after_help = "Example:\n  skep volume backup shop_rows -o rows.tar")]
-    Backup {
-        #[command(flatten)]
-        args: BackupArgs,
-        /// Save this node's copy even if another node has newer data.
-        #[arg(long)]
-        allow_outdated: bool,
-        /// Freeze the containers that write to it for a moment, and save it as it was at that instant.
-        #[arg(long)]
-        consistent: bool,
-        /// Fail rather than freeze them for longer than this [default: 2s].
-        #[arg(long, value_name = "DURATION", requires = "consistent", value_parser = BackupOptions::parse_max_pause)]
-        max_pause: Option<std::time::Duration>,
-    },
+    Backup(BackupArgs),
     /// Fill a new or empty volume of this node from a tar archive.
     #[command(after_help = "Example:\n  skep volume restore shop_rows rows.tar")]
     Restore(RestoreArgs),
@@ -69,18 +50,27 @@ pub(crate) enum VolumeSubcommand {
 
 /// Arguments of `skep volume backup`.
 #[derive(Args, Debug)]
-pub struct BackupArgs {
+pub(crate) struct BackupArgs {
     /// Volume name.
     #[arg(value_name = "VOLUME")]
     pub name: String,
     /// Write to this file [default: standard output].
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
+    /// Save this node's copy even if another node has newer data.
+    #[arg(long)]
+    pub allow_outdated: bool,
+    /// Freeze the containers that write to it for a moment, and save it as it was at that instant.
+    #[arg(long)]
+    pub consistent: bool,
+    /// Fail rather than freeze them for longer than this [default: 2s].
+    #[arg(long, value_name = "DURATION", requires = "consistent", value_parser = BackupOptions::parse_max_pause)]
+    pub max_pause: Option<std::time::Duration>,
 }
 
 /// Arguments of `skep volume restore`.
 #[derive(Args, Debug)]
-pub struct RestoreArgs {
+pub(crate) struct RestoreArgs {
     /// Volume name.
     #[arg(value_name = "VOLUME")]
     pub name: String,
@@ -90,7 +80,7 @@ pub struct RestoreArgs {
 
 /// Arguments of `skep volume move`.
 #[derive(Args, Debug)]
-pub struct MoveArgs {
+pub(crate) struct MoveArgs {
     /// Volume name.
     #[arg(value_name = "VOLUME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub name: String,
@@ -130,7 +120,7 @@ pub(crate) struct UseArgs {
 
 /// Arguments of `skep volume create`.
 #[derive(Args, Debug)]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Volume name [default: generated].
     #[arg(value_name = "VOLUME")]
     pub name: Option<String>,
@@ -147,18 +137,21 @@ pub struct CreateArgs {
 
 /// Arguments of `skep volume rm`.
 #[derive(Args, Debug)]
-pub struct RmArgs {
+pub(crate) struct RmArgs {
     /// Volume names.
     #[arg(required = true, value_name = "VOLUME")]
     pub volumes: Vec<String>,
     /// Do not fail if a volume does not exist.
     #[arg(long, short)]
     pub force: bool,
+    /// Remove the copy on this node, from any manager.
+    #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub node: Option<String>,
 }
 
 /// Arguments of `skep volume prune`.
 #[derive(Args, Debug)]
-pub struct PruneArgs {
+pub(crate) struct PruneArgs {
     /// Also remove named volumes.
     #[arg(long, short)]
     pub all: bool,

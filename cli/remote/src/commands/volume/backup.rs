@@ -24,19 +24,15 @@ pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Resu
     let message = wire::GetVolumeRequest {
         name: name.to_owned(),
     };
-    let status = client.api().call(rpc::GET_VOLUME, &message).await?.status;
+    let status = client.call(rpc::GET_VOLUME, &message).await?.status;
     if status.is_empty() {
         return Ok(());
     }
 
     let message = wire::InspectBackupSourceRequest {
         volume: name.to_owned(),
-        ..Default::default()
     };
-    let source = client
-        .api()
-        .call(rpc::INSPECT_BACKUP_SOURCE, &message)
-        .await;
+    let source = client.call(rpc::INSPECT_BACKUP_SOURCE, &message).await;
     if !source.is_ok_and(|source| source.leaving) {
         bail!(
             "cannot back up volume {name}: it is {status}; find the current copy with: skep volume ls --cluster, or \
@@ -50,19 +46,14 @@ pub(super) async fn require_current(client: &Client, name: &str) -> anyhow::Resu
 }
 
 /// Saves a volume as it was at one instant.
-pub(super) async fn capture(
-    client: &Client,
-    args: BackupArgs,
-    max_pause: Option<Duration>,
-) -> anyhow::Result<ExitCode> {
+pub(super) async fn capture(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
-    let max_pause = max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE);
+    let max_pause = args.max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE);
     let message = wire::CaptureVolumeRequest {
         name: args.name,
         max_pause_ms: u64::try_from(max_pause.as_millis()).unwrap_or(u64::MAX),
-        ..Default::default()
     };
-    let mut chunks = client.api().stream(rpc::CAPTURE_VOLUME, &message).await?;
+    let mut chunks = client.stream(rpc::CAPTURE_VOLUME, &message).await?;
     let pause_ms = loop {
         let chunk = chunks.message().await?;
         let chunk = chunk.context("the daemon ended the backup before it finished")?;
@@ -84,7 +75,7 @@ pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let name = args.name;
     let message = wire::BackUpVolumeRequest { name: name.clone() };
-    let mut chunks = client.api().stream(rpc::BACK_UP_VOLUME, &message).await?;
+    let mut chunks = client.stream(rpc::BACK_UP_VOLUME, &message).await?;
     let summary = loop {
         let chunk = chunks.message().await?;
         let chunk = chunk.context("the daemon ended the backup before it finished")?;
@@ -126,7 +117,7 @@ pub(super) async fn restore(client: &Client, args: RestoreArgs) -> anyhow::Resul
             failure,
         });
     let chunks = tokio_stream::once(first).chain(rest);
-    let response = client.api().upload(rpc::RESTORE_VOLUME, chunks).await?;
+    let response = client.upload(rpc::RESTORE_VOLUME, chunks).await?;
     if response.skipped_attributes > 0 {
         output::notice(&format!(
             "Warning: {} of the extended attributes and ACLs were not restored; only user.*, security.capability and \

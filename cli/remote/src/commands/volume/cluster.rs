@@ -3,9 +3,8 @@
 use std::process::ExitCode;
 
 use serde::Serialize;
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Code, rpc};
 use skep_proto::time::WallTime;
-use skep_proto::wire;
 use skep_proto::wire::{self, CopyStatus, VolumeLoss};
 
 use super::args::{RmArgs, UseArgs};
@@ -70,27 +69,18 @@ const COLUMNS: &[Column<CopyRow>] = &[
     }),
 ];
 
-/// Lists copies without waiting for a leader.
-async fn list(
-    client: &Client,
-    name: &str,
-    node: &str,
-) -> Result<wire::ListCopiesResponse, RpcError> {
+/// Lists copies for a notice, without waiting for a leader. A worker and a token without that right give none.
+async fn known(client: &Client, name: &str, node: &str) -> wire::ListCopiesResponse {
     let message = wire::ListCopiesRequest {
         name: name.to_owned(),
         node: node.to_owned(),
-        ..Default::default()
     };
-    client.api().once().call(rpc::LIST_COPIES, &message).await
-}
-
-/// Lists copies for a notice. A cluster that records none, a worker and a token without that right give none.
-async fn known(client: &Client, name: &str, node: &str) -> wire::ListCopiesResponse {
-    list(client, name, node).await.unwrap_or_default()
+    let response = client.once().call(rpc::LIST_COPIES, &message).await;
+    response.unwrap_or_default()
 }
 
 pub(super) async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
-    let response = client.api().query(rpc::LIST_COPIES).await?;
+    let response = client.query(rpc::LIST_COPIES).await?;
     let rows: Vec<CopyRow> = response.copies.into_iter().map(CopyRow::of).collect();
     output::named(&rows, COLUMNS, |row| &row.name, &args)?;
     Ok(ExitCode::SUCCESS)
@@ -108,7 +98,7 @@ pub(super) async fn use_copy(client: &Client, args: UseArgs) -> anyhow::Result<E
         empty: args.empty,
         ..Default::default()
     };
-    let response = client.api().call(rpc::USE_COPY, &message).await?;
+    let response = client.call(rpc::USE_COPY, &message).await?;
     let users = match response.users.as_slice() {
         [] => "the next service that mounts it".to_owned(),
         users => users.join(", "),
@@ -131,7 +121,7 @@ pub(super) async fn use_copy(client: &Client, args: UseArgs) -> anyhow::Result<E
     Ok(ExitCode::SUCCESS)
 }
 
-pub(super) async fn rm(client: &Client, args: RmArgs, node: &str) -> anyhow::Result<ExitCode> {
+pub(super) async fn rm(client: &Client, args: &RmArgs, node: &str) -> anyhow::Result<ExitCode> {
     // With --force, an unknown node must not pass for a missing volume.
     let node = &node_lookup::reference(client, node).await?;
     node_lookup::get(client, node).await?;
@@ -139,9 +129,8 @@ pub(super) async fn rm(client: &Client, args: RmArgs, node: &str) -> anyhow::Res
         let message = wire::RemoveCopyRequest {
             name: name.clone(),
             node: node.clone(),
-            ..Default::default()
         };
-        let removed = client.api().call(rpc::REMOVE_COPY, &message);
+        let removed = client.call(rpc::REMOVE_COPY, &message);
         match removed.await {
             Err(error) if args.force && error.code == Code::NotFound => Ok(()),
             Err(error) => Err(error.into()),
@@ -188,17 +177,8 @@ pub(in crate::commands) async fn drain_warnings(client: &Client, node: &str) -> 
     warnings.collect()
 }
 
-/// Returns the warnings for the removal of a node, or `None` if the cluster does not record its volumes.
-pub(in crate::commands) async fn removal_warnings(
-    client: &Client,
-    node: &str,
-) -> Option<Vec<String>> {
-    if list(client, "", node)
-        .await
-        .is_err_and(|error| matches!(error.code, Code::Unimplemented | Code::FailedPrecondition))
-    {
-        return None;
-    }
+/// Returns the warnings for the removal of a node.
+pub(in crate::commands) async fn removal_warnings(client: &Client, node: &str) -> Vec<String> {
     let warnings = users_on(client, node).await.into_iter().map(|(volume, node, user, on_loss)| {
         let effect = match on_loss {
             VolumeLoss::Empty => "starts on another node with an empty volume".to_owned(),
@@ -209,12 +189,12 @@ pub(in crate::commands) async fn removal_warnings(
         };
         format!("Warning: the current copy of volume {volume} was on {node}, and stays on that machine. {user} {effect}")
     });
-    Some(warnings.collect())
+    warnings.collect()
 }
 
 /// Says how to make a volume that was just restored on this node the current one, if it is not.
 pub(super) async fn advise_after_restore(client: &Client, name: &str) {
-    let Ok(status) = client.api().query(rpc::STATUS).await else {
+    let Ok(status) = client.query(rpc::STATUS).await else {
         return;
     };
     let role = status.role();

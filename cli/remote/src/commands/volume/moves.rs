@@ -7,12 +7,11 @@ use std::time::Duration;
 use anyhow::{bail, ensure};
 use indicatif::{HumanBytes, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use skep_client::rpc;
-use skep_proto::level::Feature;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 use skep_proto::wire;
 
 use super::args::MoveArgs;
-use crate::commands::client::{Client, require_cluster_feature};
+use crate::commands::client::Client;
 use crate::commands::node_lookup;
 use crate::output;
 
@@ -20,7 +19,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BAR_WIDTH: usize = 30;
 
 pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitCode> {
-    require_cluster_feature(client, Feature::VolumeMoves).await?;
     let id = match &args.to {
         Some(to) => {
             let from = match &args.from {
@@ -37,7 +35,7 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
             .await?
         }
         None => {
-            let cancelled = client.api().call(
+            let cancelled = client.call(
                 rpc::CANCEL_VOLUME_MOVE,
                 &wire::CancelVolumeMoveRequest {
                     name: args.name.clone(),
@@ -60,7 +58,6 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
 
 /// Moves the local volumes of a node's replicated services to other nodes, one group after another.
 pub(in crate::commands) async fn off_node(client: &Client, node: &str) -> anyhow::Result<()> {
-    require_cluster_feature(client, Feature::VolumeMoves).await?;
     while let Some(id) = start(client, "", node.to_owned(), String::new()).await? {
         finish(client, id).await?;
     }
@@ -79,7 +76,7 @@ async fn start(
         from,
         to,
     };
-    let response = client.api().call(rpc::MOVE_VOLUME, &message);
+    let response = client.call(rpc::MOVE_VOLUME, &message);
     Ok(response.await?.id)
 }
 
@@ -114,7 +111,6 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, wire::Vo
     let mut shown = String::new();
     loop {
         let status = client
-            .api()
             .call(rpc::GET_VOLUME_MOVE, &wire::GetVolumeMoveRequest { id })
             .await?;
         let record: VolumeMove = wire::message(status.record.clone(), "record")?;
@@ -185,7 +181,7 @@ mod tests {
             let progress = wire::VolumeProgress {
                 done,
                 total,
-                ..v1::VolumeProgress::default()
+                ..wire::VolumeProgress::default()
             };
             assert_eq!(progress_line("Copying", Some(&progress)), line);
         }

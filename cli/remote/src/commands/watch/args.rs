@@ -8,7 +8,7 @@ use crate::args::read;
 
 /// Options for waiting until a service converges.
 #[derive(Args, Debug, Clone, Copy, Default)]
-pub struct WaitArgs {
+pub(crate) struct WaitArgs {
     /// Do not wait until the service runs.
     #[arg(long, short)]
     pub detach: bool,
@@ -25,7 +25,7 @@ pub struct WaitArgs {
 
 /// The progress format.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OutputArg {
+pub(crate) enum OutputArg {
     /// Progress bars.
     Tty,
     /// One line per event.

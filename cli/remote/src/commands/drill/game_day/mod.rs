@@ -20,7 +20,7 @@ use crate::output;
 ///
 /// # Errors
 /// Fails if the file is invalid or the report cannot be written.
-pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode> {
     let script = script::load(&args.file)?;
     if args.plan {
         return plan(client, &script, args.output).await;
@@ -28,13 +28,8 @@ pub async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode>
     if let Some(file) = &args.report {
         writable(file)?;
     }
-    let (day, code) = driver::run_game_day(
-        client,
-        &host::terminal(client.connection()),
-        script,
-        args.keep_going,
-    )
-    .await;
+    let (day, code) =
+        driver::run_game_day(client, &host::terminal(), script, args.keep_going).await;
     if let Some(file) = &args.report {
         write_text(
             file,
@@ -68,8 +63,7 @@ async fn plan(client: &Client, script: &Script, form: ReportFormat) -> anyhow::R
             0 => Duration::ZERO,
             _ => step.pause,
         };
-        let warnings =
-            driver::plan_warnings(client.connection(), kind, step.wanted.lasts, &plan).await?;
+        let warnings = driver::plan_warnings(client, kind, step.wanted.lasts, &plan).await?;
         match form {
             ReportFormat::Json => {
                 values.push(serde_json::to_value(show::planned(&plan, &warnings))?)

@@ -155,7 +155,7 @@ impl TryFrom<String> for Kind {
 ///
 /// # Errors
 /// Fails with the location of the problem and what is expected.
-pub fn load(file: &Path) -> anyhow::Result<Script> {
+pub(crate) fn load(file: &Path) -> anyhow::Result<Script> {
     let named = || format!("game day file {}", file.display());
     let text = input::text_file(file, INPUT_FILE).with_context(named)?;
     parse(&text).with_context(|| format!("{} is invalid", named()))
@@ -165,7 +165,7 @@ pub fn load(file: &Path) -> anyhow::Result<Script> {
 ///
 /// # Errors
 /// Fails with the location of the problem and what is expected.
-pub fn parse(text: &str) -> anyhow::Result<Script> {
+pub(crate) fn parse(text: &str) -> anyhow::Result<Script> {
     let form: RawScript = toml::from_str(text)?;
     match form.steps.len() {
         0 => bail!("it has no steps; write each as [[step]] with drill = \"KIND\""),

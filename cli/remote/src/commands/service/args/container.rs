@@ -9,10 +9,11 @@ use skep_proto::spec::{Device, Mount, Ulimit};
 
 use super::shared::SharedContainerArgs;
 use crate::args::read;
+use crate::args::security::SecurityArgs;
 
 /// The container options of a service, other than the image.
 #[derive(Args, Debug, Default)]
-pub struct ContainerArgs {
+pub(crate) struct ContainerArgs {
     /// Read environment variables from a file; --env overrides them.
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
@@ -55,9 +56,9 @@ pub struct ContainerArgs {
     /// Grant all capabilities and devices; this is root access to the node.
     #[arg(long)]
     pub privileged: bool,
-    /// no-new-privileges, or seccomp=unconfined [default: seccomp=builtin, Docker's profile].
-    #[arg(long, value_name = "OPTION", value_parser = read::container::security)]
-    pub security_opt: Vec<read::container::Security>,
+    /// Security options.
+    #[command(flatten)]
+    pub security: SecurityArgs,
     /// Add a host device: `PATH[:CONTAINER-PATH[:rwm]]`.
     #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
     pub device: Vec<Device>,
@@ -78,7 +79,7 @@ pub struct ContainerArgs {
 
 /// The health check of a service's containers.
 #[derive(Args, Debug, Clone, Default)]
-pub struct HealthArgs {
+pub(crate) struct HealthArgs {
     /// Shell command that exits with 0 if the container is healthy.
     #[arg(long, value_name = "COMMAND")]
     pub health_cmd: Option<String>,

@@ -8,6 +8,7 @@ use super::container::{ContainerArgs, HealthArgs};
 use super::placement::PlacementArgs;
 use super::rollout::RolloutArgs;
 use super::shared::SharedTaskArgs;
+use crate::args::options::OptionArgs;
 use crate::args::read;
 use crate::commands::image::args::OriginArgs;
 use crate::commands::logs::args::LogDriverArgs;
@@ -18,7 +19,7 @@ use crate::commands::watch::args::WaitArgs;
 #[command(mut_args = super::shared::for_create)]
 #[command(mut_args = super::headings::group, after_help = "Example:\n  \
     skep service create --name web --replicas 3 --publish 8080:80 nginx:1.27")]
-pub struct CreateArgs {
+pub(crate) struct CreateArgs {
     /// Image, and an optional command with its arguments. Options for skep go before the image.
     // One list: with a separate image argument, clap would parse the words after it as skep's own options.
     #[arg(required = true, trailing_var_arg = true, value_names = ["IMAGE", "ARG"])]
@@ -81,16 +82,19 @@ pub struct CreateArgs {
     /// Wait options.
     #[command(flatten)]
     pub wait: WaitArgs,
+    /// The service options, which are stored as labels.
+    #[command(flatten)]
+    pub options: OptionArgs,
 }
 
 impl CreateArgs {
     /// Returns the image.
-    pub fn image(&self) -> &str {
+    pub(crate) fn image(&self) -> &str {
         self.program.first().map_or("", String::as_str)
     }
 
     /// Returns the arguments that override the image's command; empty if there are none.
-    pub fn args(&self) -> &[String] {
+    pub(crate) fn args(&self) -> &[String] {
         self.program.get(1..).unwrap_or_default()
     }
 }

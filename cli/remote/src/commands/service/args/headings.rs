@@ -39,8 +39,12 @@ const HEADINGS: [(&str, &str); 9] = [
     ),
 ];
 
-/// Puts a flag under its heading.
+/// Puts a flag under its heading. A service option has one already.
 pub(super) fn group(flag: Arg) -> Arg {
+    if flag.get_help_heading().is_some() {
+        return flag;
+    }
+
     let name = flag.get_long().unwrap_or_default();
     let starts = |word: &str| {
         name.strip_prefix(word)
@@ -61,7 +65,7 @@ mod tests {
 
     #[test]
     fn only_general_flags_have_no_heading() {
-        let skep = crate::commands::grammar::Cli::command();
+        let skep = crate::commands::grammar::CommandLine::command();
         let create = skep
             .find_subcommand("service")
             .and_then(|it| it.find_subcommand("create"));

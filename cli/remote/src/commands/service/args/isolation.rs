@@ -6,7 +6,7 @@ use skep_proto::unit;
 
 /// The options that can also be changed while a standalone container runs.
 #[derive(Args, Debug, Default)]
-pub struct CgroupArgs {
+pub(crate) struct CgroupArgs {
     /// Relative CPU weight, from 2 to 262144; 0 is the default of 1024.
     #[arg(long, short, value_name = "WEIGHT")]
     pub cpu_shares: Option<u32>,
@@ -53,7 +53,7 @@ pub struct CgroupArgs {
 
 impl CgroupArgs {
     /// Returns all but `--memory-swap`, which as in Docker includes the memory only for a standalone container.
-    pub fn change(&self) -> CgroupChange {
+    pub(crate) fn change(&self) -> CgroupChange {
         let lists = [
             (IoControl::Weight, &self.blkio_weight_device),
             (IoControl::ReadBps, &self.device_read_bps),
@@ -81,7 +81,7 @@ impl CgroupArgs {
 
 /// The namespace options.
 #[derive(Args, Debug, Default)]
-pub struct NamespaceArgs {
+pub(crate) struct NamespaceArgs {
     /// PID namespace: private or host [default: private].
     #[arg(long, value_name = "MODE")]
     pub pid: Option<PidMode>,
@@ -95,7 +95,7 @@ pub struct NamespaceArgs {
 
 impl NamespaceArgs {
     /// Sets the modes that are given.
-    pub fn apply(&self, namespaces: &mut Namespaces) {
+    pub(crate) fn apply(&self, namespaces: &mut Namespaces) {
         *namespaces = Namespaces {
             pid: self.pid.as_ref().unwrap_or(&namespaces.pid).clone(),
             ipc: self.ipc.as_ref().unwrap_or(&namespaces.ipc).clone(),

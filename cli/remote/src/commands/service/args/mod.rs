@@ -4,7 +4,6 @@ mod container;
 mod create;
 mod headings;
 mod isolation;
-mod labels;
 mod placement;
 mod rollout;
 mod shared;
@@ -14,47 +13,35 @@ mod update_placement;
 
 use clap::{Args, Subcommand};
 
-use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::args::objects::{InspectArgs, ListArgs, NamingArgs, RemoveArgs};
 use crate::args::read;
+use crate::commands::exec::args::ProcessArgs;
 use crate::commands::logs::args::LogsArgs;
-use crate::commands::task::args::NamingArgs;
-use crate::commands::watch;
+use crate::commands::watch::args::WaitArgs;
 
-pub use crate::compat::grammar::ServiceCommand;
-#[doc(hidden)]
-pub use crate::compat::in_commands_service_args::*;
-pub use container::{ContainerArgs, HealthArgs};
-pub use create::CreateArgs;
-pub use isolation::{CgroupArgs, NamespaceArgs};
-pub(crate) use labels::{CreateOptions, UpdateOptions};
-pub use placement::{ModeArg, PlacementArgs};
-pub use rollout::{
-    EXIT_CODES, RollbackArgs, RolloutArgs, RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs,
-    RolloutResumeArgs, RolloutWaitArgs,
+pub(crate) use container::{ContainerArgs, HealthArgs};
+pub(crate) use create::CreateArgs;
+pub(crate) use isolation::CgroupArgs;
+pub(crate) use placement::ModeArg;
+pub(crate) use rollout::{
+    RollbackArgs, RolloutArgs, RolloutCommand, RolloutHistoryArgs, RolloutPauseArgs,
+    RolloutResumeArgs,
 };
-pub use shared::{
-    AutoscaleArg, ConditionArg, EndpointArg, PartitionArg, SharedContainerArgs,
-    SharedPlacementArgs, SharedTaskArgs,
-};
-pub use update::UpdateArgs;
-pub use update_container::UpdateContainerArgs;
-pub use update_placement::UpdatePlacementArgs;
+pub(crate) use shared::{PartitionArg, SharedContainerArgs, SharedPlacementArgs, SharedTaskArgs};
+pub(crate) use update::UpdateArgs;
+pub(crate) use update_container::UpdateContainerArgs;
+pub(crate) use update_placement::UpdatePlacementArgs;
 
 /// Subcommands of `skep service`.
 #[derive(Subcommand, Debug)]
-pub(crate) enum ServiceSubcommand {
+pub(crate) enum ServiceCommand {
     /// Create a service and wait until it runs.
-    Create(Box<CreateOptions>),
+    Create(Box<CreateArgs>),
     /// List services.
     #[command(alias = "list")]
     Ls(ListArgs),
     /// List the tasks of services.
-    Ps {
-        #[command(flatten)]
-        args: PsArgs,
-        #[command(flatten)]
-        naming: NamingArgs,
-    },
+    Ps(PsArgs),
     /// Show the logs of services or tasks.
     ///
     /// Each node keeps the logs of removed tasks for 7 days, up to 512 MiB. It keeps 32 MiB above image-gc-threshold, and
@@ -64,7 +51,7 @@ pub(crate) enum ServiceSubcommand {
     ///
     /// The container gets no traffic, and is removed afterwards. Unless detached, it ends with this client, which exits with
     /// the command's code, with 15 if its token is refused, or with 125 after another error.
-    Run(super::run_once::RunArgs),
+    Run(RunArgs),
     /// Forward ports on 127.0.0.1 to a task, until interrupted.
     ///
     /// Each new connection goes to the task that runs then, and waits up to 30 s for one.
@@ -74,7 +61,7 @@ pub(crate) enum ServiceSubcommand {
     /// Display detailed information on services.
     Inspect(InspectArgs),
     /// Update a service and wait for the rollout.
-    Update(Box<UpdateOptions>),
+    Update(Box<UpdateArgs>),
     /// Roll a service back and wait for the rollout.
     Rollback(RollbackArgs),
     /// Scale services and wait until they run.
@@ -88,29 +75,31 @@ pub(crate) enum ServiceSubcommand {
 
 /// Arguments of `skep service ps`.
 #[derive(Args, Debug)]
-pub struct PsArgs {
+pub(crate) struct PsArgs {
     /// IDs, ID prefixes or names.
     #[arg(required = true, value_name = "SERVICE")]
     pub services: Vec<String>,
     /// Output options.
     #[command(flatten)]
     pub list: ListArgs,
+    #[command(flatten)]
+    pub naming: NamingArgs,
 }
 
 /// Arguments of `skep service scale`.
 #[derive(Args, Debug)]
-pub struct ScaleArgs {
+pub(crate) struct ScaleArgs {
     /// SERVICE=REPLICAS
     #[arg(required = true, value_name = "SERVICE=REPLICAS", value_parser = read::scale)]
     pub services: Vec<(String, u32)>,
     /// Wait options.
     #[command(flatten)]
-    pub wait: watch::args::WaitArgs,
+    pub wait: WaitArgs,
 }
 
 /// Arguments of `skep service rebalance`.
 #[derive(Args, Debug)]
-pub struct RebalanceArgs {
+pub(crate) struct RebalanceArgs {
     /// IDs, ID prefixes or names.
     #[arg(
         value_name = "SERVICE",
@@ -127,4 +116,22 @@ pub struct RebalanceArgs {
     /// Return without waiting for the moves.
     #[arg(long, short, conflicts_with = "plan")]
     pub detach: bool,
+}
+
+/// Arguments of `skep service run`.
+#[derive(Args, Debug)]
+pub(crate) struct RunArgs {
+    #[command(flatten)]
+    pub(crate) process: ProcessArgs,
+    /// Run in the background, and print the name to use with service logs.
+    #[arg(long, short, conflicts_with_all = ["interactive", "tty"])]
+    pub(crate) detach: bool,
+    /// Override the entrypoint of the service and its image.
+    #[arg(long, value_name = "PROGRAM")]
+    pub(crate) entrypoint: Option<String>,
+    /// A service, or one of its slots or tasks.
+    pub(crate) service: String,
+    /// Command and arguments [default: the service's].
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub(crate) command: Vec<String>,
 }

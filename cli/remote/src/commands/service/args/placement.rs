@@ -9,7 +9,7 @@ use crate::args::read;
 
 /// The service mode.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ModeArg {
+pub(crate) enum ModeArg {
     /// A fixed number of tasks.
     Replicated,
     /// One task on each node that meets the constraints.
@@ -22,7 +22,7 @@ pub enum ModeArg {
 
 /// The mode and placement options of a service.
 #[derive(Args, Debug, Clone)]
-pub struct PlacementArgs {
+pub(crate) struct PlacementArgs {
     /// Service mode.
     #[arg(long, value_enum, default_value = "replicated")]
     pub mode: ModeArg,
@@ -48,7 +48,7 @@ impl PlacementArgs {
     ///
     /// # Errors
     /// Fails if an option conflicts with the mode.
-    pub fn mode(&self) -> anyhow::Result<Mode> {
+    pub(crate) fn mode(&self) -> anyhow::Result<Mode> {
         let global = matches!(self.mode, ModeArg::Global | ModeArg::GlobalJob);
         if global && self.replicas.is_some() {
             anyhow::bail!(

@@ -10,7 +10,7 @@ use crate::commands::watch::args::WaitArgs;
 
 /// The update and rollback options of a service.
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]
-pub struct RolloutArgs {
+pub(crate) struct RolloutArgs {
     /// Number of tasks updated at once; 0 is all [default: 1].
     #[arg(long, value_name = "NUMBER")]
     pub update_parallelism: Option<u32>,
@@ -57,7 +57,7 @@ pub struct RolloutArgs {
 
 impl RolloutArgs {
     /// Applies the given flags to the update and rollback configs.
-    pub fn fill(&self, update: &mut UpdateConfig, rollback: &mut UpdateConfig) {
+    pub(crate) fn fill(&self, update: &mut UpdateConfig, rollback: &mut UpdateConfig) {
         set(&mut update.parallelism, self.update_parallelism);
         set(&mut update.delay, self.update_delay);
         let action = self.update_failure_action.map(UpdateActionArg::meant);
@@ -100,7 +100,7 @@ fn none_if_zero(deadline: Duration) -> Option<Duration> {
 
 /// The action when an update fails.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum UpdateActionArg {
+pub(crate) enum UpdateActionArg {
     /// Stop replacing tasks until the rollout is resumed or undone.
     Pause,
     /// Keep replacing tasks.
@@ -121,7 +121,7 @@ impl UpdateActionArg {
 
 /// The action when a rollback fails.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RollbackActionArg {
+pub(crate) enum RollbackActionArg {
     /// Stop replacing tasks until the rollout is resumed or undone.
     Pause,
     /// Keep replacing tasks.
@@ -139,7 +139,7 @@ impl RollbackActionArg {
 
 /// The order of stop and start when a task is replaced.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OrderArg {
+pub(crate) enum OrderArg {
     /// Stop the old task, then start the new one.
     StopFirst,
     /// Start the new task, then stop the old one.
@@ -156,7 +156,7 @@ impl OrderArg {
 }
 
 /// The exit codes of rollout commands, as shown by `--help`.
-pub const EXIT_CODES: &str = "\
+pub(crate) const EXIT_CODES: &str = "\
 Exit codes:
    0  what was asked for runs or has succeeded, or a canary holds
    2  with --plan: something would change
@@ -172,7 +172,7 @@ Exit codes:
 /// Arguments of `skep service rollback` and `skep rollout undo`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub struct RollbackArgs {
+pub(crate) struct RollbackArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Revision to roll back to [default: the last one that ran].
@@ -191,7 +191,7 @@ pub struct RollbackArgs {
 
 /// Subcommands of `skep rollout`.
 #[derive(Subcommand, Debug)]
-pub enum RolloutCommand {
+pub(crate) enum RolloutCommand {
     /// Wait for the current rollout and report its result.
     Status(RolloutWaitArgs),
     /// Pause an update.
@@ -211,7 +211,7 @@ pub enum RolloutCommand {
 /// Arguments of `skep rollout status`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub struct RolloutWaitArgs {
+pub(crate) struct RolloutWaitArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Report the result of this revision; exits with 14 if a later one superseded it [default: the newest].
@@ -225,7 +225,7 @@ pub struct RolloutWaitArgs {
 /// Arguments of `skep rollout pause`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub struct RolloutPauseArgs {
+pub(crate) struct RolloutPauseArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Reason to show while it is paused.
@@ -236,7 +236,7 @@ pub struct RolloutPauseArgs {
 /// Arguments of `skep rollout resume`, `promote` and `abort`.
 #[derive(Args, Debug)]
 #[command(after_help = EXIT_CODES)]
-pub struct RolloutResumeArgs {
+pub(crate) struct RolloutResumeArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Reason to record in the rollout history.
@@ -249,7 +249,7 @@ pub struct RolloutResumeArgs {
 
 /// Arguments of `skep rollout history`.
 #[derive(Args, Debug)]
-pub struct RolloutHistoryArgs {
+pub(crate) struct RolloutHistoryArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Show what this revision changed.

@@ -54,7 +54,7 @@ const UPDATE_HELP: &[(&str, &str)] = &[
 
 /// The shared placement options.
 #[derive(Args, Debug, Clone, Default)]
-pub struct SharedPlacementArgs {
+pub(crate) struct SharedPlacementArgs {
     /// Maximum number of tasks per node; 0 is unlimited.
     #[arg(long, value_name = "NUMBER")]
     pub replicas_max_per_node: Option<u32>,
@@ -75,7 +75,7 @@ pub struct SharedPlacementArgs {
 
 /// The values of `--on-partition`.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
-pub enum PartitionArg {
+pub(crate) enum PartitionArg {
     /// It keeps running, also beside its replacement.
     Keep,
     /// It is killed after 15 s, before its replacement may start.
@@ -84,7 +84,7 @@ pub enum PartitionArg {
 
 /// The value of `--autoscale`; `None` for `off`.
 #[derive(Clone, Copy, Debug)]
-pub struct AutoscaleArg(pub Option<Autoscale>);
+pub(crate) struct AutoscaleArg(pub Option<Autoscale>);
 
 fn autoscale(text: &str) -> Result<AutoscaleArg, String> {
     let settings = (text != "off").then(|| text.parse());
@@ -93,7 +93,7 @@ fn autoscale(text: &str) -> Result<AutoscaleArg, String> {
 
 /// The shared options for a task's name, resources and restarts.
 #[derive(Args, Debug, Default)]
-pub struct SharedTaskArgs {
+pub(crate) struct SharedTaskArgs {
     /// Container host name.
     #[arg(long, value_name = "NAME")]
     pub hostname: Option<String>,
@@ -128,7 +128,7 @@ pub struct SharedTaskArgs {
 
 /// The shared container options.
 #[derive(Args, Debug, Default)]
-pub struct SharedContainerArgs {
+pub(crate) struct SharedContainerArgs {
     /// Override the image's entrypoint; split into words as by a shell.
     #[arg(long, value_name = "COMMAND", value_parser = read::container::command)]
     pub entrypoint: Option<read::container::Words>,
@@ -217,10 +217,10 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
-    use crate::commands::grammar::Cli;
+    use crate::commands::grammar::CommandLine;
 
     fn flag(verb: &str, id: &str) -> Arg {
-        let skep = Cli::command();
+        let skep = CommandLine::command();
         let service = skep.find_subcommand("service").unwrap();
         let mut flags = service.find_subcommand(verb).unwrap().get_arguments();
         flags

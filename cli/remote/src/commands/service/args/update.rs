@@ -9,6 +9,7 @@ use super::rollout::{EXIT_CODES, RolloutArgs};
 use super::shared::SharedTaskArgs;
 use super::update_container::UpdateContainerArgs;
 use super::update_placement::UpdatePlacementArgs;
+use crate::args::options::OptionArgs;
 use crate::args::read;
 use crate::commands::image::args::{AuthFromArg, OriginArgs};
 use crate::commands::logs::args::LogDriverArgs;
@@ -31,7 +32,7 @@ fn not_with_rollback(arg: Arg) -> Arg {
 #[command(after_help = EXIT_CODES, mut_args = not_with_rollback)]
 #[command(mut_args = super::shared::for_update)]
 #[command(mut_args = super::headings::group)]
-pub struct UpdateArgs {
+pub(crate) struct UpdateArgs {
     /// Service ID, ID prefix or name.
     pub service: String,
     /// Image.
@@ -133,4 +134,7 @@ pub struct UpdateArgs {
     /// Wait options.
     #[command(flatten)]
     pub wait: WaitArgs,
+    /// The service options, which are stored as labels.
+    #[command(flatten)]
+    pub options: OptionArgs,
 }

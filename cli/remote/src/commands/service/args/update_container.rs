@@ -9,10 +9,11 @@ use skep_proto::spec::{Device, Mount, Ulimit};
 use super::container::HealthArgs;
 use super::shared::SharedContainerArgs;
 use crate::args::read;
+use crate::args::security::SecurityArgs;
 
 /// Changes to a service's container options.
 #[derive(Args, Debug, Default)]
-pub struct UpdateContainerArgs {
+pub(crate) struct UpdateContainerArgs {
     /// Add or update a ulimit: NAME=SOFT or NAME=SOFT:HARD.
     #[arg(long, value_name = "LIMIT", value_parser = read::container::ulimit)]
     pub ulimit_add: Vec<Ulimit>,
@@ -76,9 +77,9 @@ pub struct UpdateContainerArgs {
     /// Grant all capabilities and devices.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub privileged: Option<bool>,
-    /// no-new-privileges[=false], seccomp=unconfined, or seccomp=builtin (Docker's profile).
-    #[arg(long, value_name = "OPTION", value_parser = read::container::security)]
-    pub security_opt: Vec<read::container::Security>,
+    /// Security options.
+    #[command(flatten)]
+    pub security: SecurityArgs,
     /// Add or replace a host device; same forms as --device.
     #[arg(long, value_name = "DEVICE", value_parser = read::container::device)]
     pub device_add: Vec<Device>,
@@ -138,7 +139,7 @@ pub struct UpdateContainerArgs {
 
 impl UpdateContainerArgs {
     /// Returns the health check options, which have their own help and conflicts here.
-    pub fn health(&self) -> HealthArgs {
+    pub(crate) fn health(&self) -> HealthArgs {
         HealthArgs {
             health_cmd: self.health_cmd.clone(),
             health_interval: self.health_interval,

@@ -9,7 +9,7 @@ use crate::args::read;
 
 /// Changes to a service's placement options.
 #[derive(Args, Debug, Default)]
-pub struct UpdatePlacementArgs {
+pub(crate) struct UpdatePlacementArgs {
     /// Not supported: a service's mode cannot change.
     #[arg(long, value_enum, hide = true)]
     pub mode: Option<ModeArg>,
