@@ -235,7 +235,7 @@ fn a_listed_volume_is_used_by_name_and_an_anonymous_one_is_removed() {
     let mock = Mock::new();
     mock.state().volumes.insert("rows".to_owned());
     let volumes = mock.daemon();
-    assert_eq!(volumes.inspect("rows").unwrap().driver, "mock");
+    assert!(volumes.inspect("rows").unwrap().is_of_plugin());
     assert_eq!(volumes.names().unwrap(), ["rows"]);
     assert!(volumes.copy_details("rows").unwrap().plugin.is_some());
     mock.acquire(&volumes, TASK, &named("rows")).unwrap();
