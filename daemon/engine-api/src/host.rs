@@ -36,9 +36,7 @@ pub struct NodeAddresses {
 /// The machine that the daemon runs on.
 pub trait Host: Send + Sync + 'static {
     /// Learns that the client with `identity` was forbidden a request, given as its method and path.
-    fn refused(&self, _identity: &http::Extensions, _request: String) -> BoxFuture<'_, ()> {
-        Box::pin(std::future::ready(()))
-    }
+    fn refused(&self, identity: &http::Extensions, request: String) -> BoxFuture<'_, ()>;
 
     /// Resolves interfaces and host names.
     fn addresses(&self, written: Addresses) -> BoxFuture<'_, anyhow::Result<NodeAddresses>>;
