@@ -20,8 +20,9 @@ mod repair;
 mod rules;
 pub mod standby;
 
-pub use container::attach::HostPort;
-pub use container::interfaces::{InterfaceChange, InterfaceOptions, Interfaces};
+pub use container::attach::InterfaceOptions;
+pub use container::interfaces::{InterfaceChange, Interfaces};
+pub use container::record::HostPort;
 pub use error::NetError;
 pub use host::probe::{ProbePlan, ProbeResults};
 pub use host::{firewall, teardown};

@@ -2,10 +2,8 @@
 //!
 //! An attachment that fails partway is rolled back, so a task is either on all its networks or on none.
 
-#![expect(missing_docs, reason = "the names of the parts say it")]
-
-use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,12 +11,12 @@ use std::time::Duration;
 
 use ipnet::Ipv4Net;
 use skep_proto::assignment::AssignedAttachment;
+use skep_proto::endpoint::MacAddress;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::spec::{DnsConfig, Protocol};
-use skep_proto::view::NetworkView;
+use skep_proto::view::{NetworkView, View};
 
-use crate::container::interfaces::{InterfaceOptions, shows};
-use crate::container::record::{self, EndpointRecord, Record, record_of};
+use crate::container::record::{self, EndpointRecord, HostPort, Record, record_of};
 use crate::descriptors;
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
@@ -36,16 +34,20 @@ pub(crate) const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 /// The networks of a container, and the options of a standalone one.
 type Wanted<'a> = (&'a [AssignedAttachment], Option<&'a InterfaceOptions>);
 
-/// A port published only on the node that runs the task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct HostPort {
-    pub protocol: Protocol,
-    /// The port on the node.
-    pub published: u16,
-    /// The port in the container.
-    pub target: u16,
-    /// The only address of the node at which it is open.
-    pub address: Option<IpAddr>,
+/// What only the interfaces of a standalone container have.
+#[derive(Clone, Debug, Default)]
+pub struct InterfaceOptions {
+    /// Whether it is on the default bridge.
+    pub default_bridge: bool,
+    /// The MACs that the user chose, by network.
+    pub macs: BTreeMap<NetworkId, MacAddress>,
+}
+
+/// Whether the view gives a container this address.
+pub(super) fn shows(view: &View, task: TaskId, network: NetworkId, address: Ipv4Addr) -> bool {
+    let networks = view.networks.iter().filter(|it| it.id == network);
+    let mut endpoints = networks.flat_map(|it| &it.endpoints);
+    endpoints.any(|it| (it.task, it.address) == (task, address))
 }
 
 /// Refuses a task that would use the daemon's reserve of file descriptors.

@@ -12,23 +12,14 @@ use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::spec::DnsConfig;
 use skep_proto::view::View;
 
-use crate::container::attach::{HostPort, VIEW_TIMEOUT, networks_of};
-use crate::container::record::{self, EndpointRecord, Record, record_of};
+use crate::container::attach::{InterfaceOptions, VIEW_TIMEOUT, networks_of, shows};
+use crate::container::record::{self, EndpointRecord, HostPort, Record, record_of};
 use crate::error::NetError;
 use crate::kernel::Kernel;
 use crate::names::{interface, task_ns};
 use crate::ports::publish;
 use crate::reconcile::{Acks, CurrentView, Inner, Netd};
 use crate::step::Step;
-
-/// What only the interfaces of a standalone container have.
-#[derive(Clone, Debug, Default)]
-pub struct InterfaceOptions {
-    /// Whether it is on the default bridge.
-    pub default_bridge: bool,
-    /// The MACs that the user chose, by network.
-    pub macs: BTreeMap<NetworkId, MacAddress>,
-}
 
 /// A change to the networks of a running container.
 #[derive(Clone, Debug)]
@@ -71,13 +62,6 @@ impl InterfaceOptions {
 
 fn has_egress(record: &Record) -> bool {
     record.default_bridge || record.plugs.iter().any(|it| !it.internal)
-}
-
-/// Whether the view gives a container this address.
-pub(crate) fn shows(view: &View, task: TaskId, network: NetworkId, address: Ipv4Addr) -> bool {
-    let networks = view.networks.iter().filter(|it| it.id == network);
-    let mut endpoints = networks.flat_map(|it| &it.endpoints);
-    endpoints.any(|it| (it.task, it.address) == (task, address))
 }
 
 /// Returns the first interface name that a container does not use.

@@ -14,11 +14,23 @@ use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::spec::Protocol;
 use skep_proto::view::NetworkView;
 
-use crate::container::attach::HostPort;
 use crate::error::NetError;
 use crate::names::{
     Ns, SHARED_PORT, egress_port_of_task, interface, network_ns, open_port_of_task, port_of_task,
 };
+
+/// A port published only on the node that runs the task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct HostPort {
+    /// The transport protocol.
+    pub protocol: Protocol,
+    /// The port on the node.
+    pub published: u16,
+    /// The port in the container.
+    pub target: u16,
+    /// The only address of the node at which it is open.
+    pub address: Option<IpAddr>,
+}
 
 /// One attached task.
 #[derive(Clone, Debug, Serialize, Deserialize, PartialEq, Eq)]

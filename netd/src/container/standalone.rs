@@ -8,7 +8,7 @@ use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{Protocol, PublishMode};
 use skep_proto::view::View;
 
-use crate::container::attach::HostPort;
+use crate::container::record::HostPort;
 use crate::error::NetError;
 use crate::kernel::Kernel;
 use crate::names::Ns;

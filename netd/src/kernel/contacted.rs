@@ -12,13 +12,14 @@ use netlink_sys::Socket;
 
 use super::conntrack::{self, Forgotten};
 use super::{nft, nft_dump};
+use crate::names::CONTACTED_TABLE;
 use crate::nft::{Datum, Edit, Expr, Family, Header, Hook, Key, Kind, Policy, Reg, Table, Value};
 use crate::rules::expressions::{base, chain, load, recreate, rule};
 use crate::step::ConntrackFilter;
 
-pub(super) const TABLE: Table = Table {
+const TABLE: Table = Table {
     family: Family::Ip,
-    name: "skep-contacted",
+    name: CONTACTED_TABLE,
 };
 const MAP: &str = "addresses";
 /// Only these bits of an address are recorded, which bounds the index. A false match costs a scan.

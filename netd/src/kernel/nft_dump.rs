@@ -13,7 +13,7 @@ use netlink_sys::Socket;
 
 use super::nft_expr::text;
 use super::socket::{DUMP_TRIES, MAX_RESPONSE_LEN};
-use crate::names::TABLE;
+use crate::names::{CONTACTED_TABLE, TABLE};
 use crate::nft::{Datum, Family, Policy};
 use crate::ruleset::{ChainContent, Ruleset};
 
@@ -129,7 +129,7 @@ pub(super) fn keys(socket: &Socket, table: &str, map: &str) -> io::Result<Vec<Ve
 }
 
 fn add_chain(ruleset: &mut Ruleset, chain: &Object) {
-    if chain.text(1) == super::contacted::TABLE.name {
+    if chain.text(1) == CONTACTED_TABLE {
         return;
     }
     if !chain.is_ours() {

@@ -29,6 +29,8 @@ pub const SHARED_PORT: &str = "skep-shared0";
 pub const SHARED_PARENT: &str = "skep-parent0";
 /// The name of netd's nftables table in every namespace.
 pub const TABLE: &str = "skep";
+/// The name of the table that records the addresses to which a container has connected.
+pub(crate) const CONTACTED_TABLE: &str = "skep-contacted";
 
 /// The bit of the packet mark that routes a packet to a container, and of the connection mark that identifies an
 /// external client with an address in a container subnet. Kubernetes, WireGuard and Tailscale use other bits.

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use skep_image::{Store, StoredImage};
+use skep_image::{Store, StoredImage, familiar};
 use skep_proto::limits::BUILD_SECRETS;
 use skep_runtime::runtime::RuntimePaths;
 use tokio::runtime::Handle;
@@ -244,7 +244,7 @@ fn build(job: &mut Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildE
         let text = format!("the Dockerfile has no ARG for these build arguments: {unused}");
         job.tell(Event::Warning(text));
     }
-    job.imported = ImportedCache::load(job);
+    job.imported = imported_cache(job);
     let built = stage::build(job, &graph);
     // The cache no longer refers to the layers that this build has replaced.
     if options.no_cache
@@ -253,4 +253,29 @@ fn build(job: &mut Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildE
         tracing::warn!(%error, "cannot remove replaced build cache");
     }
     built
+}
+
+/// Reads the images that a build names. One that is unavailable only gives a warning, as in the first build of all.
+fn imported_cache(job: &Job<'_>) -> ImportedCache {
+    let (mut cache, options) = (ImportedCache::default(), job.options);
+    for name in options.cache_from.iter().filter(|_| !options.no_cache) {
+        let found = match options.cache_from_only {
+            true => {
+                let local = job.store().named_for(&familiar(name), &options.platform);
+                let local = local.map(|it| it.digest).or_else(|| name.parse().ok());
+                local.ok_or_else(|| "it is not on this node".to_owned())
+            }
+            false => {
+                let found = job.waiter.wait(job.images.find(name, &options.platform));
+                found.map_err(|error| error.to_string()).flatten()
+            }
+        };
+        match found.and_then(|it| job.store().open_image(&it).map_err(|it| it.to_string())) {
+            Ok((document, layers)) => cache.add(document.get("history"), layers),
+            Err(error) => job.tell(Event::Warning(format!(
+                "cannot use {name} as a cache: {error}"
+            ))),
+        }
+    }
+    cache
 }

@@ -4,11 +4,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use skep_image::{CachedLayer, Layer, familiar};
+use skep_image::{CachedLayer, Layer};
 use skep_proto::image::Digest;
-
-use crate::job::Job;
-use crate::options::Event;
 
 /// The field of a history entry that has the step's key.
 pub const KEY_FIELD: &str = "skep.cache_key";
@@ -21,32 +18,7 @@ pub struct ImportedCache {
 }
 
 impl ImportedCache {
-    /// Reads the images that a build names. One that is unavailable only gives a warning, as in the first build of all.
-    pub fn load(job: &Job<'_>) -> Self {
-        let (mut cache, options) = (Self::default(), job.options);
-        for name in options.cache_from.iter().filter(|_| !options.no_cache) {
-            let found = match options.cache_from_only {
-                true => {
-                    let local = job.store().named_for(&familiar(name), &options.platform);
-                    let local = local.map(|it| it.digest).or_else(|| name.parse().ok());
-                    local.ok_or_else(|| "it is not on this node".to_owned())
-                }
-                false => {
-                    let found = job.waiter.wait(job.images.find(name, &options.platform));
-                    found.map_err(|error| error.to_string()).flatten()
-                }
-            };
-            match found.and_then(|it| job.store().open_image(&it).map_err(|it| it.to_string())) {
-                Ok((document, layers)) => cache.add(document.get("history"), layers),
-                Err(error) => job.tell(Event::Warning(format!(
-                    "cannot use {name} as a cache: {error}"
-                ))),
-            }
-        }
-        cache
-    }
-
-    fn add(&mut self, history: Option<&Value>, layers: Vec<Layer>) {
+    pub fn add(&mut self, history: Option<&Value>, layers: Vec<Layer>) {
         let history = history
             .and_then(Value::as_array)
             .cloned()

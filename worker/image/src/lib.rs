@@ -79,6 +79,8 @@ mod rootfs;
 #[cfg(feature = "store")]
 mod save;
 #[cfg(feature = "store")]
+mod select;
+#[cfg(feature = "store")]
 mod slots;
 #[cfg(feature = "store")]
 mod store;

@@ -3,12 +3,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-#[cfg(feature = "store")]
-use skep_proto::{image::Digest, spec::Platform};
-
-#[cfg(feature = "store")]
-use super::{error::ImageError, manifest, registry::Resolved};
-
 /// The architectures for which Linux images are published.
 const ARCHITECTURES: &str =
     "amd64 arm64 arm 386 loong64 mips mipsle mips64 mips64le ppc64 ppc64le riscv64 s390x";
@@ -27,7 +21,7 @@ impl Default for ImagePlatform {
 }
 
 impl ImagePlatform {
-    fn new(architecture: &str, variant: &str) -> Self {
+    pub(super) fn new(architecture: &str, variant: &str) -> Self {
         let (architecture, variant) = match (architecture, variant) {
             ("amd64" | "x86_64" | "x86-64", "" | "v1") => ("amd64", ""),
             ("arm64" | "aarch64", "" | "v8") => ("arm64", ""),
@@ -73,41 +67,6 @@ impl ImagePlatform {
     /// Returns the variant, such as `v7`; empty for the baseline.
     pub fn variant(&self) -> &str {
         &self.variant
-    }
-
-    /// Returns the digest to fetch for this platform. For another than the node's it is a manifest's, because a stored
-    /// index always stands for the node's own platform.
-    ///
-    /// # Errors
-    /// Names the platforms that the image has, if this is not among them.
-    #[cfg(feature = "store")]
-    pub fn select(&self, resolved: &Resolved) -> Result<Digest, ImageError> {
-        let lacking = || {
-            let found = resolved
-                .platforms
-                .iter()
-                .map(|it| format!("{}/{}", it.os, it.arch));
-            let found = found.collect::<Vec<_>>().join(", ");
-            let platform = self.to_string();
-            ImageError::OtherPlatform { platform, found }
-        };
-        let fits = |it: &Platform| it.fits("linux", &self.architecture);
-        let is_unspecified = resolved.platforms.is_empty() && self.is_own();
-        if !is_unspecified && !resolved.platforms.iter().any(fits) {
-            return Err(lacking());
-        }
-        if self.is_own() || !manifest::is_index(&resolved.document)? {
-            return Ok(resolved.digest);
-        }
-        let index = manifest::read_index("the index", &resolved.document)?;
-        let found = manifest::entries_for(&index, &self.architecture).find(|entry| {
-            let variant = entry
-                .platform()
-                .as_ref()
-                .and_then(|it| it.variant().as_deref());
-            Self::new(&self.architecture, variant.unwrap_or_default()) == *self
-        });
-        manifest::digest_of(found.ok_or_else(lacking)?)
     }
 }
 
@@ -161,8 +120,6 @@ pub(super) fn architecture() -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -185,38 +142,6 @@ mod tests {
                 Ok(platform) => assert_eq!(platform.to_string(), expected),
                 Err(error) => assert!(error.starts_with(expected), "{error}"),
             }
-        }
-    }
-
-    #[test]
-    fn another_platform_is_fetched_by_its_manifest() {
-        let entry = |byte: u8, architecture: &str, variant: &str| {
-            json!({
-                "mediaType": manifest::MANIFEST_TYPE, "digest": Digest([byte; 32]).to_string(), "size": 1,
-                "platform": { "os": "linux", "architecture": architecture, "variant": variant },
-            })
-        };
-        let entries = [
-            entry(1, architecture(), ""),
-            entry(2, "arm", "v6"),
-            entry(3, "arm", "v7"),
-        ];
-        let document = json!({ "schemaVersion": 2, "manifests": entries })
-            .to_string()
-            .into_bytes();
-        let resolved = Resolved {
-            digest: Digest([9; 32]),
-            platforms: manifest::platforms(&manifest::read_index("it", &document).unwrap()),
-            document,
-        };
-        for (text, expected) in [
-            ("linux", Some(9)),
-            ("arm", Some(3)),
-            ("linux/arm/v5", None),
-            ("s390x", None),
-        ] {
-            let selected = text.parse::<ImagePlatform>().unwrap().select(&resolved);
-            assert_eq!(selected.ok(), expected.map(|it| Digest([it; 32])), "{text}");
         }
     }
 }

@@ -4,11 +4,23 @@
 //! A mount made on a shared bind appears on all of its peers, and the host's copy outlives the container. So the mount below
 //! leaves its peer group for that moment and joins it again afterwards.
 
-use crate::kernel::{self, mount};
+use crate::kernel::{self, Errno, mount};
 use crate::report::{During, Fault, Operation};
-use crate::steps::{PATH_LIMIT, terminated};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+
+/// Bytes of a path, with the zero at its end.
+pub const PATH_LIMIT: usize = 4096;
+
+/// A path as a C string in `buffer`, which must hold zeros.
+pub fn terminated<'b>(buffer: &'b mut [u8; PATH_LIMIT], bytes: &[u8]) -> kernel::Result<&'b CStr> {
+    let too_long = Errno(libc::ENAMETOOLONG);
+    if bytes.len() >= PATH_LIMIT {
+        return Err(too_long);
+    }
+    buffer[..bytes.len()].copy_from_slice(bytes);
+    CStr::from_bytes_until_nul(buffer).map_err(|_| too_long)
+}
 
 /// The root of a container that is being set up.
 #[derive(Clone, Copy)]

@@ -3,7 +3,7 @@
 //! Runs between clone and exec, so it never allocates. Every target is resolved below the root's descriptor, whatever
 //! symlinks the image contains.
 
-use crate::attach::Attacher;
+use crate::attach::{Attacher, PATH_LIMIT, terminated};
 use crate::base_mounts::NodeMounts;
 use crate::kernel::mount::{self, MOUNT_ATTR_NODEV, MOUNT_ATTR_NOEXEC};
 use crate::kernel::mount::{MOUNT_ATTR_NOSUID, MOUNT_ATTR_RDONLY};
@@ -13,8 +13,6 @@ use skep_shim::plan::Step;
 use std::ffi::CStr;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// Bytes of a path, with the zero at its end.
-pub const PATH_LIMIT: usize = 4096;
 /// Maximum number of bind mounts with shared or slave propagation per container; the daemon rejects more.
 const PROPAGATED_LIMIT: usize = skep_shim::plan::MAX_PROPAGATED_BINDS;
 
@@ -347,14 +345,4 @@ fn in_parent(
         Err(Errno(libc::EEXIST)) => Ok(()),
         other => other.during(Operation::MakeTarget),
     }
-}
-
-/// A path as a C string in `buffer`, which must hold zeros.
-pub fn terminated<'b>(buffer: &'b mut [u8; PATH_LIMIT], bytes: &[u8]) -> kernel::Result<&'b CStr> {
-    let too_long = Errno(libc::ENAMETOOLONG);
-    if bytes.len() >= PATH_LIMIT {
-        return Err(too_long);
-    }
-    buffer[..bytes.len()].copy_from_slice(bytes);
-    CStr::from_bytes_until_nul(buffer).map_err(|_| too_long)
 }
