@@ -14,7 +14,7 @@ mod targets;
 
 pub use census::plan_warnings;
 pub use game_day::{Script, Step, run_game_day};
-pub use host::{DrillHost, OnProbed, ProbeEndpoint, ProbeKind, ProbeTiming};
+pub use host::DrillHost;
 pub use options::{DrillOptions, DrillParams, MeasureOptions, Probe};
 pub use request::{drill_request, plan, stop};
 pub use run::{Ending, REFUSED, exit_code, run_drill};

@@ -267,8 +267,6 @@ pub fn result_of_error(error: &anyhow::Error) -> RolloutResult {
 
 #[cfg(test)]
 mod tests {
-    use tonic::Status;
-
     use super::*;
 
     #[test]
@@ -303,17 +301,16 @@ mod tests {
 
     #[test]
     fn a_manager_error_maps_to_its_exit_code() {
-        for (status, code) in [
-            (Status::aborted("it was changed meanwhile"), 14),
-            (Status::invalid_argument("a wrong word"), 15),
-            (Status::not_found("there is none"), 15),
-            (Status::unavailable("no leader"), 16),
+        for (cause, code) in [
+            (RpcError::new(Code::Aborted, "it was changed meanwhile"), 14),
+            (RpcError::new(Code::InvalidArgument, "a wrong word"), 15),
+            (RpcError::new(Code::NotFound, "there is none"), 15),
+            (RpcError::new(Code::Unavailable, "no leader"), 16),
         ] {
-            let error =
-                anyhow::Error::from(RpcError::from(status.clone())).context("service shop_web");
+            let error = anyhow::Error::from(cause.clone()).context("service shop_web");
             let end = result_of_error(&error);
-            assert_eq!(end.code(), code, "{status}");
-            assert!(end.text().contains(status.message()), "{end}");
+            assert_eq!(end.code(), code, "{cause}");
+            assert!(end.text().contains(&cause.to_string()), "{end}");
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use skep_machine::probe::ProbeKind;
 use skep_proto::drill::{DrillKind, Fill};
 
-use super::host::ProbeKind;
 use crate::clock::millis;
 use crate::drill::report::Budget;
 

@@ -1,16 +1,18 @@
 //! Probes each target, from here or from a node, and collects the results on the watcher's clock.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use futures_util::FutureExt;
+use futures_util::StreamExt;
 use skep_client::{Client, Code, Responses, RpcError, rpc};
+use skep_machine::probe::{ProbeKind, ProbeTiming};
 use skep_proto::wire::{self, WireId};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::host::{DrillHost, ProbeKind, ProbeTiming};
+use super::host::DrillHost;
 use super::targets::{ProbeSource, Target};
 use crate::clock::{Clock, millis};
 use crate::drill::requests::RequestSample;
@@ -79,10 +81,10 @@ pub async fn probe_all(
 
 impl Prober {
     async fn here(self) {
-        let report = |end| self.report(end).boxed();
-        self.host
-            .probe(self.target.endpoint.clone(), self.timing, &report)
-            .await;
+        let mut results = pin!(self.target.endpoint.ask_again_and_again(self.timing));
+        while let Some(result) = results.next().await {
+            self.report(result).await;
+        }
     }
 
     /// Probes from a node. The same target is also probed from here, so the drill continues if the node cannot probe or

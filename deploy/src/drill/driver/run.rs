@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::BoxFuture;
 use skep_client::{Client, rpc};
+use skep_machine::probe::ProbeTiming;
 use skep_proto::drill::{Drill, DrillKind, MAX_LEASE, START_DELAY};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::node::{Node, NodeState};
@@ -15,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::census;
-use super::host::{DrillHost, ProbeTiming};
+use super::host::DrillHost;
 use super::options::DrillOptions;
 use super::prober::{Progress, probe_all};
 use super::request::{begin, drill_request, lease, plan};

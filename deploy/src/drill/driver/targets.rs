@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use anyhow::Context;
 use skep_client::{Client, Code, RpcError};
+use skep_machine::probe::{ProbeEndpoint, ProbeKind};
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
@@ -15,7 +16,7 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::wire::{self, WireId};
 
-use super::host::{DrillHost, ProbeEndpoint, ProbeKind};
+use super::host::DrillHost;
 use super::options::Probe;
 use crate::query;
 

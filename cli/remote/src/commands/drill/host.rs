@@ -1,12 +1,9 @@
-//! Drives a drill from the terminal: prints its progress, stops on Ctrl-C, and probes as the nodes do.
+//! Drives a drill from the terminal: prints its progress, and stops on Ctrl-C.
 
-use std::pin::pin;
 use std::sync::Arc;
 
-use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
-use skep_deploy::drill::driver::{DrillHost, OnProbed, ProbeEndpoint, ProbeKind, ProbeTiming};
-use skep_machine::probe;
+use skep_deploy::drill::driver::DrillHost;
 
 use crate::output;
 
@@ -28,28 +25,5 @@ impl DrillHost for Terminal {
 
     fn interrupted(&self) -> BoxFuture<'_, ()> {
         Box::pin(async { drop(tokio::signal::ctrl_c().await) })
-    }
-
-    fn probe<'a>(
-        &self,
-        endpoint: ProbeEndpoint,
-        ProbeTiming { rate, within }: ProbeTiming,
-        report: &'a OnProbed<'a>,
-    ) -> BoxFuture<'a, ()> {
-        let endpoint = probe::ProbeEndpoint {
-            address: endpoint.address,
-            how: match endpoint.how {
-                ProbeKind::Tcp => probe::ProbeKind::Tcp,
-                ProbeKind::Http(path) => probe::ProbeKind::Http(path),
-            },
-            host: endpoint.host,
-        };
-        Box::pin(async move {
-            let mut results =
-                pin!(endpoint.ask_again_and_again(probe::ProbeTiming { rate, within }));
-            while let Some(result) = results.next().await {
-                report(result).await;
-            }
-        })
     }
 }

@@ -1,6 +1,7 @@
 //! Parses the `--probe` URL of a drill.
 
-use skep_deploy::drill::driver::{self, ProbeKind};
+use skep_deploy::drill::driver;
+use skep_machine::probe::ProbeKind;
 
 /// Parses `http://HOST:PORT/PATH` or `tcp://HOST:PORT`.
 ///
