@@ -15,8 +15,6 @@ use anyhow::{Context, bail};
 use serde::Deserialize;
 use skep_lab::{Lab, LabError, LabOptions, LabStatus, OUTSIDE, Power, Roots};
 
-#[doc(hidden)]
-pub use crate::compat::in_demo::*;
 use crate::lab::{form, skep};
 use crate::output;
 
@@ -87,7 +85,7 @@ impl HelloResponse {
 ///
 /// # Errors
 /// Fails with the failed step and its cause; the lab is removed.
-pub fn run(keep: bool) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(keep: bool) -> anyhow::Result<ExitCode> {
     if !nix::unistd::geteuid().is_root() {
         return Err(LabError::NotRoot.into());
     }

@@ -32,7 +32,7 @@ pub(crate) async fn run(command: MachineCommand) -> anyhow::Result<ExitCode> {
 
 fn install() -> anyhow::Result<()> {
     let service = Service::find()?;
-    let verdict = report::verdict(&service.settings.config, None);
+    let verdict = report::verdict(&service.settings, None);
     for warning in &verdict.warnings {
         output::notice(&format!("Warning: {warning}"));
     }

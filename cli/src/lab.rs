@@ -11,13 +11,12 @@ use serde::Serialize;
 use skep_lab::{
     Cable, DaemonStatus, Lab, LabError, LabOptions, LabStatus, NodeStatus, Power, Roots,
 };
-pub use skep_remote::node::lab::LabArgs;
-use skep_remote::node::lab::{LabCommand, UpArgs, parts};
+use skep_remote::node::lab::{LabArgs, LabCommand, UpArgs};
 
 use crate::args::objects::ListArgs;
 use crate::output::{self, Column};
 
-pub use form::{form, pause, skep};
+pub(crate) use form::{form, pause, skep};
 
 /// The default lab name.
 const DEFAULT_NAME: &str = "lab";
@@ -26,8 +25,8 @@ const DEFAULT_NAME: &str = "lab";
 ///
 /// # Errors
 /// Returns the error to show to the user.
-pub fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
-    let (name, command) = parts(args);
+pub(crate) fn run(args: LabArgs) -> anyhow::Result<ExitCode> {
+    let LabArgs { name, command } = args;
     let name = name.as_deref();
     match command {
         LabCommand::Up(up_args) => up(name.unwrap_or(DEFAULT_NAME), &up_args)?,

@@ -1,21 +1,16 @@
 //! The full `skep` binary: the client of `skep_remote`, the daemon, and the commands that act on this machine.
-//!
-//! `args` parses shared flags, `output` formats results, and `commands` defines the command line and turns it into daemon
-//! calls and output.
 
-pub mod check;
-mod compat;
+mod check;
 pub mod demo;
 mod install;
-pub mod lab;
+mod lab;
 mod node;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-#[doc(hidden)]
-pub use crate::compat::in_root::*;
-pub use skep_remote::{args, commands, endpoint, login, output};
+use skep_remote::output;
+pub use skep_remote::{args, commands};
 
 /// Parses the command line, runs the command and returns the exit code.
 pub fn run() -> ExitCode {

@@ -4,7 +4,7 @@ use std::io::Read;
 use std::process::ExitCode;
 
 use anyhow::Context;
-use skep_daemon::config::read_settings;
+use skep_daemon::config;
 use skep_manager::recovery::{Backup, BackupError};
 use skep_remote::node::{LocalCommand, Node};
 
@@ -15,15 +15,13 @@ pub(crate) struct ThisNode;
 impl Node for ThisNode {
     fn run(&self, command: LocalCommand) -> anyhow::Result<ExitCode> {
         match command {
-            LocalCommand::Daemon {
-                args,
-                engine_api,
-                host,
-            } => skep_daemon::run_with(read_settings(*args, engine_api, host.as_deref())?),
+            LocalCommand::Daemon { args, host } => {
+                skep_daemon::run(config::read(*args, host.as_deref())?)
+            }
             LocalCommand::Lab(args) => lab::run(args),
             LocalCommand::Demo(args) => demo::run(args.keep),
+            LocalCommand::Check(args) if args.fix => check::fix_firewall(),
             LocalCommand::Check(args) => check::run(args),
-            LocalCommand::FixFirewall => check::fix_firewall(),
             LocalCommand::Machine(command) => tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build()

@@ -4,15 +4,14 @@ use std::process::ExitCode;
 
 use crate::args::objects::ListArgs;
 use crate::output::{self, Column, Format};
-use args::CheckArgs;
 use skep_daemon::check::{findings, fix};
 use skep_daemon::config;
 use skep_daemon::config::DaemonArgs;
 
-#[doc(hidden)]
-pub use crate::compat::in_check::*;
-pub use skep_daemon::check::{Finding, State, USERNS_PROBE_ARG, user_namespace_main, warning};
-pub use skep_remote::node::check as args;
+pub(crate) use skep_daemon::check::{
+    Finding, State, USERNS_PROBE_ARG, user_namespace_main, warning,
+};
+use skep_remote::node::check::CheckArgs;
 
 /// The table columns; fixes are printed below the table.
 const COLUMNS: &[Column<Finding>] = &[
@@ -25,7 +24,7 @@ const COLUMNS: &[Column<Finding>] = &[
 ///
 /// # Errors
 /// Fails if the configuration or the template is invalid.
-pub fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
+pub(crate) fn run(args: CheckArgs) -> anyhow::Result<ExitCode> {
     let settings = DaemonArgs {
         config: args.config,
         data_root: args.data_root,

@@ -24,7 +24,7 @@ static ARMED: OnceLock<()> = OnceLock::new();
     clippy::disallowed_methods,
     reason = "the thread that would return the code may wait for what is being ended"
 )]
-pub fn arm(name: &'static str) -> anyhow::Result<()> {
+pub(crate) fn arm(name: &'static str) -> anyhow::Result<()> {
     if ARMED.set(()).is_err() {
         return Ok(());
     }
@@ -59,7 +59,7 @@ pub fn arm(name: &'static str) -> anyhow::Result<()> {
 }
 
 /// Never returns after an interrupt, since any later failure was caused by it.
-pub fn park_if_interrupted() {
+pub(crate) fn park_if_interrupted() {
     while SIGNALLED.load(Ordering::SeqCst) {
         std::thread::park();
     }

@@ -2,7 +2,7 @@
 
 use skep_daemon::address;
 use skep_daemon::check::{Finding, State, findings, fix};
-use skep_daemon::config::Config;
+use skep_daemon::config::Settings;
 use skep_daemon::listen_addr::CONTROL_PORT;
 use skep_daemon::membership::Membership;
 use skep_proto::cluster::ClusterSpec;
@@ -13,7 +13,7 @@ use super::service::{self, Service};
 
 pub(super) fn of_machine(ports: Option<(u16, u16)>) -> anyhow::Result<Report> {
     let service = Service::find()?;
-    let config = &service.settings.config;
+    let config = &service.settings;
     let member = Membership::load(&config.data_root)?.map(|it| Member {
         cluster: it.cluster.to_string(),
         node: it.node.to_string(),
@@ -51,7 +51,7 @@ pub(super) fn of_machine(ports: Option<(u16, u16)>) -> anyhow::Result<Report> {
 }
 
 /// `ports` are those of control traffic and of the overlay, once they are chosen.
-pub(super) fn verdict(config: &Config, ports: Option<(u16, u16)>) -> Verdict {
+pub(super) fn verdict(config: &Settings, ports: Option<(u16, u16)>) -> Verdict {
     let (control, data_path) =
         ports.unwrap_or((CONTROL_PORT, ClusterSpec::default().data_path_port));
     classify(

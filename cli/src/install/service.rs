@@ -10,7 +10,7 @@ use std::process::Command;
 use anyhow::{Context, bail, ensure};
 use clap::{Args, FromArgMatches};
 use rustix::fs::{AtFlags, CWD, Mode};
-use skep_daemon::config::{self, DEFAULT_FILE, DEFAULT_GROUP, DaemonArgs, EngineApiArgs, Settings};
+use skep_daemon::config::{self, DEFAULT_FILE, DEFAULT_GROUP, DaemonArgs, Settings};
 use skep_fs::atomic;
 use skep_remote::node::STAGED;
 
@@ -64,11 +64,11 @@ impl Service {
         let command = property("ExecStart=").map(daemon_command).transpose()?;
         let has_unit = command.is_some();
         let (program, args) = command.unwrap_or_else(|| (PROGRAM.into(), DaemonArgs::default()));
-        let settings = config::read_settings(args, EngineApiArgs::default(), None)?;
+        let settings = config::read(args, None)?;
         let running = property("MainPID=")
             .filter(|it| *it != "0")
             .map(|pid| format!("/proc/{pid}/exe").into());
-        let socket = &settings.config.socket;
+        let socket = &settings.socket;
         ensure!(
             running.is_some() || UnixStream::connect(socket).is_err(),
             "a daemon that skep.service did not start listens on {}; stop it first, its containers keep running",
@@ -129,7 +129,7 @@ impl Service {
         }
         let (old, new) = (
             fs::read_to_string(UNIT).ok(),
-            unit(&self.settings.config.data_root),
+            unit(&self.settings.data_root),
         );
         if old.map_or(!self.has_unit, |old| {
             old.starts_with(UNIT_HEADER) && old != new
@@ -204,8 +204,7 @@ fn daemon_command(shown: &str) -> anyhow::Result<(PathBuf, DaemonArgs)> {
     };
     let (program, line) = (Path::new(field("{ path=")), field("argv[]="));
     let words: Vec<&str> = line.split(' ').skip(1).collect();
-    let grammar =
-        EngineApiArgs::augment_args(DaemonArgs::augment_args(clap::Command::new("daemon")));
+    let grammar = DaemonArgs::augment_args(clap::Command::new("daemon"));
     let args = grammar
         .try_get_matches_from(&words)
         .and_then(|it| DaemonArgs::from_arg_matches(&it));

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::ensure;
-use skep_daemon::config::{Config, DEFAULT_FILE};
+use skep_client::Client;
+use skep_daemon::config::{DEFAULT_FILE, Settings};
 use skep_daemon::membership::Membership;
 use skep_daemon::teardown;
-use skep_deploy::client::Client;
 use skep_remote::node::install::UninstallArgs;
 use skep_remote::node::{confirm, running};
 
@@ -21,7 +21,7 @@ pub(super) async fn run(args: &UninstallArgs) -> anyhow::Result<ExitCode> {
         "{} belongs to a package; remove it with the package manager",
         service.program.display()
     );
-    let config = &service.settings.config;
+    let config = &service.settings;
     let root = config.data_root.display();
     check_idle(config).await?;
     if args.purge {
@@ -51,7 +51,7 @@ pub(super) async fn run(args: &UninstallArgs) -> anyhow::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-async fn check_idle(config: &Config) -> anyhow::Result<()> {
+async fn check_idle(config: &Settings) -> anyhow::Result<()> {
     ensure!(
         Membership::load(&config.data_root)?.is_none(),
         "this node is in a cluster; drain it on a manager with skep node drain, then run here: skep swarm leave"

@@ -18,7 +18,7 @@ const LOG_LINES: usize = 12;
 ///
 /// # Errors
 /// Fails with a command's error output, or the last lines of a daemon's log.
-pub fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
+pub(crate) fn form(lab: &Lab, say: impl Fn(&str)) -> anyhow::Result<()> {
     let nodes: Vec<NodeStatus> = lab
         .nodes()?
         .into_iter()
@@ -94,7 +94,7 @@ fn wait_until_ready(lab: &Lab, first: &str, count: usize) -> anyhow::Result<()> 
 ///
 /// # Errors
 /// Fails with its error output if the exit code is not 0.
-pub fn skep(lab: &Lab, node: &str, args: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn skep(lab: &Lab, node: &str, args: &[&str]) -> anyhow::Result<String> {
     let program = lab.program()?;
     let mut argv = vec![
         program
@@ -138,7 +138,7 @@ fn wait_for_daemon(lab: &Lab, node: &str) -> anyhow::Result<()> {
 }
 
 /// Returns the last lines of a node's daemon log.
-pub fn tail(lab: &Lab, node: &str) -> String {
+pub(crate) fn tail(lab: &Lab, node: &str) -> String {
     let text = lab.logs(node).unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
     let lines: Vec<&str> = text.lines().collect();
@@ -149,6 +149,6 @@ pub fn tail(lab: &Lab, node: &str) -> String {
 }
 
 /// Sleeps for one polling interval, when waiting for something that has no notification.
-pub fn pause() {
+pub(crate) fn pause() {
     std::thread::park_timeout(Duration::from_millis(20));
 }

@@ -7,11 +7,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use clap::Parser;
 use granit_parser::{Event, Parser as Yaml};
-use skep_cli::commands::grammar::Cli;
-use skep_cli::commands::grammar::Command as CliCommand;
-use skep_cli::commands::service::args::ServiceCommand;
+use skep_cli::commands::grammar;
 use skep_deploy::rollout::RolloutResult;
 
 /// The checksum of what the `curl` stub downloads.
@@ -173,23 +170,24 @@ impl Runner {
 
 /// Whether skep takes these words, and whether they ask for the update that a job is there for.
 fn check(words: &[String]) -> bool {
-    let parsed =
-        Cli::try_parse_from(std::iter::once("skep".to_owned()).chain(words.iter().cloned()));
-    let cli = parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
-    let CliCommand::Service(ServiceCommand::Update(update)) = cli.command else {
+    let parsed = grammar::command()
+        .no_binary_name(true)
+        .try_get_matches_from(words);
+    let line = parsed.unwrap_or_else(|error| panic!("{words:?}: {error}"));
+    let service = line.subcommand_matches("service");
+    let Some(update) = service.and_then(|service| service.subcommand_matches("update")) else {
         panic!("{words:?} updates nothing");
     };
-    assert_eq!(update.service, "web");
+
+    let text = |id| update.get_one::<String>(id).unwrap();
+    assert_eq!(text("service"), "web");
+    assert!(text("image").contains("/web:") && !text("image").contains('$'));
+    let is_plan = update.get_flag("plan");
     assert!(
-        update
-            .image
-            .is_some_and(|image| image.contains("/web:") && !image.contains('$'))
-    );
-    assert!(
-        update.plan || update.wait.timeout.is_some(),
+        is_plan || update.contains_id("timeout"),
         "{words:?} waits for ever"
     );
-    !update.plan
+    !is_plan
 }
 
 /// Each end that a rollout can have, and a word that a job must say of it.

@@ -6,9 +6,15 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use skep_daemon::config;
-use skep_daemon::config::Config;
-use skep_daemon::config::DaemonArgs;
+use skep_daemon::config::{self, DEFAULT_GROUP, DaemonArgs, Settings};
+
+/// The keys that are unset by default. The file shows an example, or the value that the daemon then uses.
+const WITHOUT_FIXED_DEFAULT: [&str; 4] = [
+    "engine-api-addr",
+    "log-file",
+    "metrics-addr",
+    "system-reserved-pids",
+];
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
@@ -18,19 +24,18 @@ fn packed(name: &str) -> String {
     fs::read_to_string(root().join("deploy/package").join(name)).unwrap()
 }
 
-/// What the daemon makes of a file of settings.
-fn read(text: &str) -> anyhow::Result<Config> {
-    let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("skep.toml");
+/// What the daemon makes of a file of settings. Some defaults are paths beside it, in `directory`.
+fn read_in(directory: &Path, text: &str) -> anyhow::Result<Settings> {
+    let path = directory.join("skep.toml");
     fs::write(&path, text).unwrap();
     let args = DaemonArgs {
         config: Some(path),
         ..DaemonArgs::default()
     };
-    let mut config = config::read(args, None)?;
-    // It is beside the file, and each of these files is somewhere else.
-    config.registries.certificates.remove(0);
-    Ok(config)
+    let mut settings = config::read(args, None)?;
+    // It is the same group; only a named one must exist.
+    settings.group.get_or_insert(DEFAULT_GROUP.to_owned());
+    Ok(settings)
 }
 
 /// The lines that show a key, without their mark.
@@ -42,8 +47,8 @@ fn shown(text: &str) -> Vec<&str> {
 }
 
 /// All keys the daemon knows, as it names them when it refuses one.
-fn known() -> BTreeSet<String> {
-    let error = format!("{:#}", read("no-such-key = 1\n").unwrap_err());
+fn known(directory: &Path) -> BTreeSet<String> {
+    let error = format!("{:#}", read_in(directory, "no-such-key = 1\n").unwrap_err());
     let (_, list) = error.split_once("expected one of ").unwrap();
     let line = list.lines().next().unwrap();
     line.split(", ")
@@ -53,6 +58,8 @@ fn known() -> BTreeSet<String> {
 
 #[test]
 fn every_setting_is_shown_with_its_default() {
+    let directory = tempfile::tempdir().unwrap();
+    let read = |text: &str| read_in(directory.path(), text);
     let text = packed("skep.toml");
     let default = read("").unwrap();
     assert_eq!(read(&text).unwrap(), default, "it sets something");
@@ -62,17 +69,15 @@ fn every_setting_is_shown_with_its_default() {
         let key = line.split(" = ").next().unwrap().trim_matches(['[', ']']);
         assert!(keys.insert(key.to_owned()), "{key} stands twice");
         let config = read(line).unwrap_or_else(|error| panic!("{line}: {error:#}"));
-        if ["log-file", "metrics-addr"].contains(&key) {
-            // Those without a default: what is shown is an example.
-            assert!(default.log_file.is_none() && default.metrics.is_none());
-            assert!(config.log_file.is_some() || config.metrics.is_some());
+        if WITHOUT_FIXED_DEFAULT.contains(&key) {
+            assert_ne!(config, default, "{line} changes nothing");
         } else {
             assert_eq!(config, default, "{line} is not the default");
             all.push_str(line);
             all.push('\n');
         }
     }
-    assert_eq!(keys, known());
+    assert_eq!(keys, known(directory.path()));
     assert_eq!(read(&all).unwrap(), default);
 }
 

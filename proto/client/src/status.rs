@@ -19,9 +19,7 @@ impl Client {
     /// Fetches the cluster's problems from the leader. If there is none, fetches what the connected manager knows.
     pub fn cluster_status(&self, service_statuses: bool) -> Call<wire::GetStatusResponse> {
         let client = self.clone();
-        let request = wire::GetStatusRequest {
-            service_statuses,
-        };
+        let request = wire::GetStatusRequest { service_statuses };
         Box::pin(async move {
             match timeout(LEADER_WAIT, client.call(rpc::GET_CLUSTER_STATUS, &request)).await {
                 Ok(Err(error)) if error.code == Code::Unavailable => {}
