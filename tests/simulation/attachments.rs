@@ -8,7 +8,8 @@ use skep_harness::{builders, check};
 use skep_manager::dispatch::assign::view;
 use skep_manager::plan::SessionState;
 use skep_manager::plan::containers::{AttachError, AttachRequest, attach, detach, find};
-use skep_manager::record::{decode_entry, decode_object, encode_entry, encode_object};
+use skep_manager::raft::Replicated;
+use skep_manager::record::{decode_entry, encode_entry};
 use skep_manager::state::{Change, Entry, State};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::network::NetworkSpec;
@@ -225,11 +226,10 @@ fn stale_requests_never_share_an_address() {
             }
             check::nothing_is_held_twice(&bench.state).unwrap();
         }
-        let stored = bench
-            .state
-            .objects()
-            .map(|it| decode_object(&encode_object(&it)).unwrap());
-        assert_eq!(State::from_objects(stored), bench.state, "seed {seed}");
+        let mut snapshot = Vec::new();
+        bench.state.encode_snapshot(&mut snapshot).unwrap();
+        let stored = State::decode_snapshot(&mut snapshot.as_slice()).unwrap();
+        assert_eq!(stored, bench.state, "seed {seed}");
     }
 }
 

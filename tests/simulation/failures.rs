@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use skep_harness::builders;
 use skep_manager::plan::MAX_ENTRY_BYTES;
-use skep_manager::record::encode_entry;
-use skep_manager::state::{Change, Entry};
+use skep_manager::state::Change;
 use skep_proto::service::UpdateState;
 use skep_proto::spec::{FailureAction, PublishMode, ServiceSpec, UpdateConfig};
 
@@ -101,7 +100,7 @@ fn rolls_back_without_port_80(reason: &str, take_port: fn(&mut ServiceSpec)) {
     );
 }
 
-/// A service after updates to revisions of so many bytes each, all of which a user may ask for. The last one failed.
+/// A service after updates to revisions of so many bytes each. The last one failed.
 fn large(revisions: &str, bytes: usize) -> Bench {
     let update = UpdateConfig {
         failure_action: FailureAction::Rollback,
@@ -115,11 +114,6 @@ fn large(revisions: &str, bytes: usize) -> Bench {
         let long = letter.to_string().repeat(bytes);
         bench.change(|spec| spec.task.container.env = vec![long]);
     }
-    let entry = Entry {
-        changes: vec![Change::PutService(bench.service())],
-        ..Entry::default()
-    };
-    assert!(encode_entry(&entry).len() <= MAX_ENTRY_BYTES);
     bench.step_workers();
     bench.settle();
     bench.fail_new();
@@ -127,7 +121,7 @@ fn large(revisions: &str, bytes: usize) -> Bench {
 }
 
 #[test]
-fn a_rollback_fits_in_an_entry_by_dropping_older_revisions() {
+fn a_large_service_is_rolled_back_with_its_history() {
     let mut bench = large("abcd", 110_000);
     assert_eq!(bench.update().state, UpdateState::RollbackStarted);
     bench.converge();
@@ -137,12 +131,12 @@ fn a_rollback_fits_in_an_entry_by_dropping_older_revisions() {
     let service = bench.service();
     assert!(service.spec.task.container.env[0].starts_with('c'));
     let kept: Vec<u64> = service.history.iter().map(|it| it.number).collect();
-    assert_eq!(kept, [4, 5, 6]);
+    assert_eq!(kept, [1, 2, 3, 4, 5, 6]);
 }
 
 #[test]
 fn a_rollback_that_does_not_fit_in_an_entry_pauses() {
-    let bench = large("ab", 205_000);
+    let bench = large("ab", MAX_ENTRY_BYTES - (32 << 10));
     let update = bench.update();
     assert_eq!(update.state, UpdateState::Paused);
     assert!(

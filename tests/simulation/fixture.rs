@@ -5,12 +5,13 @@ use std::sync::Arc;
 use skep_harness::builders;
 use skep_harness::check::same_input_gives_the_same_plan;
 use skep_manager::plan::{Ids, Liveness, Plan, SessionState, new_network};
-use skep_manager::state::{Change, Entry, State};
+use skep_manager::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation};
 use skep_manager::testing::plan;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{Availability, Node};
+use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, PublishMode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState, TaskStatus};
@@ -30,15 +31,32 @@ pub(crate) struct Bench {
 }
 
 impl Bench {
-    /// A cluster with these nodes up.
+    /// A cluster with these nodes up, in which a task that has lost its volume starts with an empty one.
     pub(crate) fn new(nodes: Vec<Node>) -> Self {
+        let records = VolumeOperation::Enable(Some(VolumeLoss::Empty));
+        Self::starting_with(vec![records.into()], nodes)
+    }
+
+    /// The same, as an old release has left it: without records of volumes.
+    pub(crate) fn without_records(nodes: Vec<Node>) -> Self {
+        Self::starting_with(Vec::new(), nodes)
+    }
+
+    fn starting_with(operations: Vec<Operation>, nodes: Vec<Node>) -> Self {
         let mut bench = Self {
             state: State::default(),
             seen: Liveness::default(),
             ids: Ids::new(1),
             now: 0,
         };
-        bench.put(Change::PutCluster(Arc::new(builders::cluster())));
+        let first = Entry {
+            changes: vec![Change::PutCluster(Arc::new(builders::cluster()))],
+            ..Entry::default()
+        };
+        let outcome = bench
+            .state
+            .apply_log_entry(1, &LogEntry::new(first, operations));
+        assert!(outcome.is_fully_applied());
         for node in nodes {
             bench.seen.nodes.entry(node.id).or_default().session = SessionState::Open;
             bench.put(Change::PutNode(Arc::new(node)));
@@ -356,7 +374,8 @@ pub(crate) fn edited<T: Clone>(object: &Arc<T>, how: impl FnOnce(&mut T)) -> Arc
     Arc::new(copy)
 }
 
-/// Lowers the cluster's feature level to that of 0.2.0, which replaces a task even if its node returns first.
+/// Keeps a lost task from being taken back when its node returns before the replacement runs. The rules of `apply` at
+/// level 7 do that for every task, without the writes or impairments that would otherwise be needed.
 pub(crate) fn without_returning_tasks(bench: &mut Bench) {
     bench.edit_cluster(|cluster| cluster.feature_level = 7);
 }

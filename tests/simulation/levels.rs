@@ -85,7 +85,8 @@ fn an_old_state_waits_for_its_managers_and_not_for_its_workers() {
         manager(node_at(3, 8)),
         node_at(4, 7),
     ];
-    let mut bench = cluster_at(7, nodes);
+    let mut bench = Bench::without_records(nodes);
+    bench.edit_cluster(|cluster| cluster.feature_level = 6);
     let old = ["node-2 (release-7)", "node-3 (release-8)"].map(str::to_owned);
     assert_eq!(
         check(&bench.state),

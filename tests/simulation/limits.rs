@@ -1,6 +1,7 @@
 //! Large services: they are planned in bounded changes, and one that cannot be saved fails alone.
 
 use skep_harness::builders;
+use skep_manager::plan::MAX_ENTRY_BYTES;
 use skep_manager::plan::{Author, earlier, revised};
 use skep_manager::record::{change_size, decode_entry, encode_entry};
 use skep_manager::state::{Change, Entry};
@@ -26,7 +27,7 @@ fn dynamic_ports(count: u16) -> Vec<PortSpec> {
 fn a_service_that_cannot_be_saved_waits_alone() {
     let mut bench = two();
     let mut spec = builders::service_spec("web", 1, builders::task_spec());
-    spec.task.container.env = vec!["x".repeat(530_000)];
+    spec.task.container.env = vec!["x".repeat(MAX_ENTRY_BYTES)];
     spec.ports = dynamic_ports(1);
     bench.put(Change::PutService(
         builders::service(WEB.bits(), spec).into(),

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use skep_harness::builders;
 use skep_manager::dispatch::assign::assign;
+use skep_manager::plan::volumes::check_update;
 use skep_manager::plan::{Author, SessionState, job_before, revised, waits_for};
 use skep_manager::raft::Replicated;
 use skep_manager::record::{decode_entry, decode_log_entry, encode_log_entry};
@@ -42,7 +43,7 @@ impl Bench {
         assert_eq!(decode_log_entry(&bytes).unwrap(), entry);
         assert!(
             decode_entry(&bytes).is_err(),
-            "the released decoder would drop the operation"
+            "the decoder of version 1 would drop the operation"
         );
         assert!(
             self.state
@@ -64,7 +65,7 @@ impl Bench {
         });
     }
 
-    fn inspects(&mut self, node: u128, edit: impl FnOnce(&mut CopyReport)) {
+    pub(crate) fn inspects(&mut self, node: u128, edit: impl FnOnce(&mut CopyReport)) {
         let mut report = CopyReport {
             name: "rows".to_owned(),
             ..Default::default()
@@ -83,7 +84,6 @@ impl Bench {
             node: node.map(NodeId::new),
             service: service.to_owned(),
             empty,
-            ..Default::default()
         };
         self.operate(choose(&self.state, &choice)?);
         self.converge();
@@ -173,7 +173,7 @@ fn database(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Ben
         with_volume(spec, "rows");
         how(spec);
     });
-    bench.operate(VolumeOperation::Enable(None));
+    bench.operate(VolumeOperation::SetOnLoss(None));
     bench.scale(replicas);
     bench.converge();
     for node in 1..=u128::from(replicas) {
@@ -297,7 +297,7 @@ fn an_update_that_the_node_with_the_data_cannot_run_is_refused_and_stops_nothing
         let check = |bench: &Bench, edit: &dyn Fn(&mut ServiceSpec)| {
             let mut spec = ServiceSpec::clone(&old.spec);
             edit(&mut spec);
-            volumes::check_update(
+            check_update(
                 &bench.state,
                 &old,
                 &revised(&bench.state, &old, spec, Author::default()),
@@ -390,7 +390,11 @@ fn of_several_unknown_copies_the_user_chooses_unless_only_one_has_content() {
 
 #[test]
 fn an_upgrade_records_the_last_task_of_each_slot_and_restarts_nothing() {
-    let mut bench = running(3, 2, |spec| with_volume(spec, "rows"));
+    let mut bench = Bench::without_records((1..=3).map(skep_harness::builders::up_node).collect());
+    bench.create(0, skep_harness::builders::task_spec());
+    bench.change(|spec| with_volume(spec, "rows"));
+    bench.scale(2);
+    bench.converge();
     (1..=3).for_each(|node| bench.lists(node, &["rows"]));
     let second = bench.tasks(|it| it.slot == Slot::Replica(2)).remove(0);
     bench.reports(&second, TaskState::Failed, Some(1));

@@ -4,7 +4,6 @@ use skep_harness::builders;
 use skep_manager::plan::{MAX_PASS_OBJECTS, Scope};
 use skep_manager::state::Change;
 use skep_manager::testing::plan_within;
-use skep_proto::cluster::Cluster;
 use skep_proto::node::Availability;
 use skep_proto::service::UpdateState;
 use skep_proto::spec::UpdateOrder;

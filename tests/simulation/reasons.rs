@@ -114,8 +114,12 @@ fn a_task_waits_for_the_node_of_its_sticky_volume() {
         target: "/files".into(),
         read_only: false,
     };
-    let mut bench = running(2, 1, |it| it.task.container.mounts = vec![mount]);
-    assert_eq!(bench.places(), [1], "nobody has it yet");
+    let mut bench = running(2, 0, |it| it.task.container.mounts = vec![mount]);
+    let mut unused = bench.clone();
+    unused.scale(1);
+    unused.settle();
+    assert_eq!(unused.places(), [1], "nobody has it yet");
+
     bench.edit_node(2, |it| it.description.volumes = vec!["files".into()]);
     bench.set(2, Availability::Pause);
     bench.scale(2);

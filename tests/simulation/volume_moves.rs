@@ -8,6 +8,7 @@ use skep_manager::testing::volume_move::{self, MoveRequest, Step};
 use skep_manager::testing::why;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
+use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::spec::{MountSource, RestartCondition, ServiceSpec};
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
@@ -218,21 +219,24 @@ fn the_volumes_of_a_task_move_together_and_it_waits_for_their_node() {
         with_volume(spec, "nfs");
     });
     lists(&mut bench, 1, &["nfs", "other", "rows", "wal-1"]);
+    bench.inspects(1, |report| {
+        (report.name, report.shared) = ("nfs".into(), true)
+    });
     let record = start(&mut bench, 1, 2).unwrap();
     assert_eq!(record.volumes, ["rows", "wal-1"]);
     enter(&mut bench, MovePhase::Stopping);
     bench.converge();
     assert!(bench.wanted()[0].status.error.contains("is being moved"));
-    lists(&mut bench, 2, &["rows", "wal-1"]);
+    lists(&mut bench, 2, &["nfs", "rows", "wal-1"]);
     enter(&mut bench, MovePhase::Done);
-    bench.set(2, Availability::Pause);
+    bench.edit_node(2, |node| node.description.disk_fault = "it hangs".into());
     bench.converge();
     assert!(volume_move::starting(&bench.state, &newest(&bench), now(&bench)).is_err());
     assert_eq!(
         volume_move::expire(&bench.state, record.id, &record.volumes, now(&bench)),
         None
     );
-    bench.set(2, Availability::Active);
+    bench.edit_node(2, |node| node.description.disk_fault.clear());
     bench.converge();
     assert_eq!(bench.places(), [2]);
     bench.now += 60_000;
@@ -241,7 +245,6 @@ fn the_volumes_of_a_task_move_together_and_it_waits_for_their_node() {
         Ok(0)
     );
 
-    assert!(start(&mut bench, 2, 1).unwrap_err().contains("old copy"));
     bench.scale(3);
     bench.converge();
     assert!(
@@ -292,6 +295,14 @@ fn fail(bench: &mut Bench) {
 fn sticky(spec: &mut ServiceSpec) {
     if let MountSource::Volume(volume) = &mut spec.task.container.mounts[0].source {
         volume.sticky = true;
+    }
+}
+
+/// Says what a task does whose volume is lost.
+fn on_loss(value: &'static str) -> impl Fn(&mut ServiceSpec) {
+    move |spec| {
+        spec.labels
+            .insert(ON_VOLUME_LOSS.label.into(), value.into());
     }
 }
 
@@ -384,9 +395,8 @@ fn a_node_that_rejects_the_task_keeps_it_if_it_has_the_data() {
     unmoved.reports(&unmoved.only(), TaskState::Failed, Some(1));
     assert_eq!(reject_many(&mut unmoved), [1]);
 
-    // Here the volume is only what the first attempt created.
-    let mut new = database(|_| {});
-    scale(&mut new, 0);
+    // Here no task has run, so no node has data.
+    let mut new = running(3, 0, |spec| with_volume(spec, "rows"));
     new.scale(1);
     assert!(reject_many(&mut new).starts_with(&[1, 2]));
 }
@@ -398,7 +408,7 @@ fn a_failed_move_does_not_override_a_drain_or_a_constraint() {
         |bench| bench.change(only_on("node.hostname==node-3")),
     ];
     for (cause, stops) in causes.into_iter().flat_map(|it| [(it, false), (it, true)]) {
-        let mut bench = database(|_| {});
+        let mut bench = database(on_loss("empty"));
         start(&mut bench, 1, 2).unwrap();
         if stops {
             enter(&mut bench, MovePhase::Stopping);
@@ -456,6 +466,7 @@ fn an_old_copy_keeps_tasks_off_its_own_node_only() {
         ("b{{.Task.Slot}}", "b1", false),
     ] {
         let mut bench = templated(template, name);
+        bench.change(on_loss("empty"));
         scale(&mut bench, 0);
         finish(&mut bench, name, 1, 2);
         lists(&mut bench, 2, &[]);
@@ -469,22 +480,18 @@ fn an_old_copy_keeps_tasks_off_its_own_node_only() {
 }
 
 #[test]
-fn a_reopened_old_copy_replaces_a_lost_target() {
+fn a_reopened_old_copy_replaces_a_removed_target() {
     for (is_sticky, removed) in [(true, true), (false, true), (true, false), (false, false)] {
         let mut bench = database(if is_sticky { sticky } else { plain });
+        bench.change(on_loss("wait"));
         let record = finish(&mut bench, "rows", 1, 2);
         bench.session(2, SessionState::Silent);
         bench.converge();
         if removed {
             bench.remove_node(2);
             bench.converge();
-            assert!(
-                bench
-                    .only()
-                    .status
-                    .error
-                    .contains("only an old copy is left, on node-1")
-            );
+            let error = &bench.only().status.error;
+            assert!(error.contains("skep volume use rows"), "{error}");
         }
         let retired = ["rows".to_owned()];
         assert_eq!(
@@ -494,7 +501,8 @@ fn a_reopened_old_copy_replaces_a_lost_target() {
         assert_eq!(bench.places(), [0]);
         clean_up(&mut bench, &record);
         bench.converge();
-        assert_eq!(bench.places(), [1]);
+        // A target that is only down still has the current copy.
+        assert_eq!(bench.places(), [u128::from(removed)]);
     }
 }
 

@@ -13,7 +13,7 @@ use skep_proto::level::MINIMUM_VERSION;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::resources::Resources;
 use skep_proto::service::{PortBinding, Service};
-use skep_proto::spec::{MountSource, Platform, PublishMode, TaskSpec};
+use skep_proto::spec::{Platform, PublishMode, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
 use super::affinity::{self, Rules};
@@ -135,7 +135,6 @@ pub(super) fn unfit_alone(
         .or_else(|| volumes::lacks_driver(state, spec, node))
         .or_else(|| occupied(state, service, spec, node))
         .or_else(|| volume_move::unusable(state, slot_volumes::written_names(spec), node))
-        .or_else(|| lacks_volume(state, service, spec, node))
 }
 
 /// Like [`unfit`], for the node that has the task's data: neither a pause nor an affinity rule excludes it.
@@ -179,7 +178,6 @@ pub(crate) fn all_unfit(
         slot_volumes::written_names(spec),
         node,
     ));
-    found.extend(lacks_volume(state, service, spec, node));
     found.extend(Rules::of(state, service).unfit(state, node));
     found
 }
@@ -285,23 +283,6 @@ fn short_of(state: &State, spec: &TaskSpec, node: &Node) -> impl Iterator<Item =
 fn too_many(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
     let max = spec.max_per_node?;
     (state.spread_of(service.id, node.id) >= max).then_some(Unfit::MaxPerNode(max))
-}
-
-/// Once any node has a sticky volume, the task waits for that node, even if it is down. Tasks of global services are
-/// exempt, because they are bound to their node. With records of volumes, [`volumes::unfit`] decides instead.
-fn lacks_volume(state: &State, service: &Service, spec: &TaskSpec, node: &Node) -> Option<Unfit> {
-    if service.spec.mode.is_global() || state.records_volumes() {
-        return None;
-    }
-    let has = |node: &Node, name: &String| volume_move::holds(state, node, name);
-    spec.container.mounts.iter().find_map(|mount| {
-        let MountSource::Volume(volume) = &mount.source else {
-            return None;
-        };
-        let name = volume.name.as_ref().filter(|_| volume.sticky)?;
-        let elsewhere = !has(node, name) && state.nodes().any(|other| has(other, name));
-        elsewhere.then(|| Unfit::Volume(name.clone()))
-    })
 }
 
 /// Returns the first filter that excludes `node` for this task, but maybe not for others with its spec.

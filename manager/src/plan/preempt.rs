@@ -19,7 +19,7 @@ use super::filter::{self, Unfit};
 use super::stop::{Conditions, Guard, Purpose};
 use super::volumes::{self, Placement};
 use super::{Ids, Inputs, Liveness, Scope, orchestrate, shutdown, update, volume_move};
-use crate::state::{Change, State, slot_volumes};
+use crate::state::{Change, State};
 
 /// Partial selections that the search for the cheapest tasks keeps. Beyond that, its result may not be the cheapest.
 const MAX_SELECTIONS: usize = 256;
@@ -208,9 +208,6 @@ fn allowed_node(
     match volumes::place(state, task, Some(draft.seen), draft.now) {
         Some(Placement::Node(node)) => Some(Some(node)),
         Some(Placement::Wait(wait)) => wait.node.map(Some),
-        None if !state.records_volumes() && slot_volumes::written_names(spec).next().is_some() => {
-            None
-        }
         Some(Placement::Anywhere) | None => Some(None),
     }
 }

@@ -1,6 +1,6 @@
 //! Keeps tasks with a local volume with their data: they wait longer for their node, and return to it. Pure.
 //!
-//! Where a task returns to is inferred here only below feature level 7, and for a volume that is named after its node.
+//! Where a task returns to is inferred here only for a volume that is named after its node.
 //! Otherwise [`super::volumes`] decides.
 
 use std::cmp::Reverse;

@@ -67,9 +67,6 @@ impl<'a> Subject<'a> {
         template: u64,
         slot: Slot,
     ) -> Option<Self> {
-        if !state.records_volumes() {
-            return None;
-        }
         let spec = service.templates.get(&template)?;
         let volumes = slot_volumes::owned(service, (template, spec), slot);
         (!volumes.is_empty()).then(|| Self {

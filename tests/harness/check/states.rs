@@ -187,7 +187,6 @@ pub fn unfit_nodes_get_no_new_task(before: &State, after: &State) -> Check {
             // A paused node still takes the tasks whose data it has.
             let spec = after.template(task.service, task.template);
             let resumes = node.spec.availability == Availability::Pause
-                && after.records_volumes()
                 && spec.is_some_and(|it| !it.container.mounts.is_empty());
             node.status.state == NodeState::Up
                 && (node.spec.availability == Availability::Active || resumes)

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use skep_manager::record::{decode_log_entry, encode_log_entry};
-use skep_manager::state::{Operation, VolumeOperation};
 use skep_manager::testing::{Call, CallError, CallId, ErrorKind, Output, Proposal};
 use skep_proto::ids::NodeId;
 

@@ -111,9 +111,6 @@ fn disturb(mut log: Log, seed: u64) -> Log {
     let half = log.len() / 2;
 
     for (position, (index, entry)) in log.iter_mut().enumerate() {
-        if position == half {
-            entry.operations.push(VolumeOperation::Enable(None).into());
-        }
         if position >= half && !entry.entry.atomic && rng.in_thousand(400) {
             entry.entry.changes.extend(draw_change(&state, &mut rng));
             entry.operations.push(draw_operation(&state, &mut rng));
@@ -184,7 +181,6 @@ fn draw_report(state: &State, rng: &mut Rng) -> CopyReport {
         uses: vec![(draw_user(rng), rng.below(state.applied()))],
         outdated_at: rng.in_thousand(250).then(|| rng.below(state.applied())),
         former_node: rng.in_thousand(300).then(|| draw_node(rng)),
-        ..Default::default()
     }
 }
 

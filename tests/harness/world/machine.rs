@@ -9,9 +9,10 @@ use skep_proto::assignment::{AssignedTask, Assignment, Generation};
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::task::{TaskState, TaskStatus};
-use skep_worker::health::PriorHealth;
-use skep_worker::step::{Action, Cause, Ending, HealthState, Local, Moment, Mounts, Stage, step};
-use skep_worker::testing::{Writer, Writers};
+use skep_worker::testing::step::{
+    Action, Cause, Ending, HealthState, Local, Moment, Mounts, Stage, step,
+};
+use skep_worker::testing::{PriorHealth, Writer, Writers};
 
 use super::bug::Bug;
 use super::clock::WallClock;

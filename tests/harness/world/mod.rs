@@ -47,6 +47,7 @@ use skep_manager::state::{Change, Entry, LogEntry, Outcome, State, VolumeOperati
 use skep_proto::assignment::Assignment;
 use skep_proto::ids::NodeId;
 use skep_proto::level::{KNOWN, MINIMUM};
+use skep_proto::option::VolumeLoss;
 use skep_proto::service::UpdateState;
 
 use crate::builders;
@@ -217,6 +218,34 @@ pub fn simulate_with_volumes(seed: u64) -> Result<VolumeSummary, Vec<InvariantVi
     Ok(world.disks.map(|it| it.summary).unwrap_or_default())
 }
 
+/// Founds the cluster in the middle of a rolling upgrade: every other node runs the previous release, and with every other
+/// seed the cluster's level has not risen yet.
+fn first_entry(seed: u64) -> LogEntry {
+    let level_for = |number: u64| {
+        if number.is_multiple_of(2) {
+            KNOWN
+        } else {
+            MINIMUM
+        }
+    };
+    let mut cluster = builders::cluster();
+    cluster.feature_level = level_for(seed);
+
+    let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
+    for number in 1..=MACHINES {
+        let mut node = builders::node(number);
+        node.description.level = level_for(number.into());
+        changes.push(Change::PutNode(Arc::new(node)));
+    }
+    let entry = Entry {
+        changes,
+        ..Entry::default()
+    };
+    // Only the worlds with volumes have a user who helps a task that waits for its data.
+    let records = VolumeOperation::Enable(Some(VolumeLoss::Empty));
+    LogEntry::new(entry, vec![records.into()])
+}
+
 impl World {
     fn with_files(seed: u64, bug: Option<Bug>) -> Self {
         let mut world = Self::new(seed, bug);
@@ -228,8 +257,8 @@ impl World {
     fn with_volumes(seed: u64) -> Self {
         let mut world = Self::new(seed, None);
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-        let enable = VolumeOperation::Enable(None).into();
-        world.begin_with_entry(LogEntry::new(Entry::default(), vec![enable]));
+        let wait = VolumeOperation::SetOnLoss(None).into();
+        world.begin_with_entry(LogEntry::new(Entry::default(), vec![wait]));
         world
     }
 
@@ -272,19 +301,6 @@ impl World {
     }
 
     fn new(seed: u64, bug: Option<Bug>) -> Self {
-        // The nodes are in a rolling upgrade, and with every other seed the cluster's level has not risen yet.
-        let level_for = |number: u64| {
-            if number.is_multiple_of(2) {
-                KNOWN
-            } else {
-                MINIMUM
-            }
-        };
-        let nodes = (1..=MACHINES).map(|number| {
-            let mut node = builders::node(number);
-            node.description.level = level_for(number.into());
-            node
-        });
         let machine = |number| {
             let mut machine = Machine::new(NodeId::new(u128::from(number)));
             machine.bug = bug;
@@ -294,10 +310,6 @@ impl World {
             voters: (1..=MANAGERS).collect(),
             learners: BTreeSet::new(),
         };
-        let mut cluster = builders::cluster();
-        cluster.feature_level = level_for(seed);
-        let mut changes = vec![Change::PutCluster(Arc::new(cluster))];
-        changes.extend(nodes.map(|node| Change::PutNode(Arc::new(node))));
         let mut world = Self {
             now: 0,
             moments: Moments::default(),
@@ -337,7 +349,7 @@ impl World {
         for manager in world.managers.values_mut() {
             manager.write(Payload::Members(members.clone()));
         }
-        world.begin_with(changes);
+        world.begin_with_entry(first_entry(seed));
         world
     }
 

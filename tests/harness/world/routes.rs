@@ -122,7 +122,7 @@ impl World {
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
         world.begin_with_entry(LogEntry::new(
             Entry::default(),
-            vec![VolumeOperation::Enable(None).into(), enable_acme()],
+            vec![VolumeOperation::SetOnLoss(None).into(), enable_acme()],
         ));
         world
     }
@@ -173,12 +173,11 @@ impl World {
         // Every third version answers half of its requests with errors.
         let failing = state.updating().filter(|service| service.template % 3 == 2);
         let sampled = failing.flat_map(|service| sampled_tasks(&state, service));
-        let report = Arc::new(listening(ProxyReport {
-            index: proxy.index,
-            busy: busy.copied().collect(),
-            samples: sampled.map(|task| (task, (10, 5))).collect(),
-            ..Default::default()
-        }));
+        let mut report = listening(ProxyReport::default());
+        report.index = proxy.index;
+        report.busy = busy.copied().collect();
+        report.samples = sampled.map(|task| (task, (10, 5))).collect();
+        let report = Arc::new(report);
 
         self.routing.summary.drains += report.busy.len();
         leader.look |= leader.proxies.nodes.insert(node, report.clone()) != Some(report);

@@ -168,7 +168,6 @@ impl Job {
                     .map(|name| (*name).to_owned())
                     .collect(),
                 is_migration: *name == MIGRATION,
-                ..Default::default()
             });
         Some(
             self.client

@@ -113,7 +113,6 @@ pub(super) fn choice(rng: &mut Rng) -> Choice {
             String::new()
         },
         empty,
-        ..Default::default()
     }
 }
 

@@ -214,7 +214,7 @@ impl World {
         let failed = self.bench.now;
         let (victim, node, _) = self.of(WEB).next().unwrap();
         if self.case.moves {
-            self.bench.set(node.bits(), Availability::Pause);
+            self.bench.set(node.bits(), Availability::Drain);
         }
         self.exit(victim, TaskState::Failed);
         if self.case.dependent.is_some() {

@@ -23,7 +23,7 @@ fn on_directory(is_local: bool, waits: bool) -> Bench {
                 .insert(ON_VOLUME_LOSS.label.into(), "wait".into());
         }
     });
-    bench.operate(VolumeOperation::Enable(None));
+    bench.operate(VolumeOperation::SetOnLoss(None));
     bench.scale(1);
     bench.converge();
     assert_eq!(bench.places(), [1]);

@@ -19,7 +19,7 @@ fn with_plugin(spec: &mut ServiceSpec, name: &str, driver: &str) {
 /// One replica on node 2. Node 3 has the plugin too, and node 1 does not.
 fn on_plugin(scope: &str) -> Bench {
     let mut bench = running(3, 0, |spec| with_plugin(spec, "rows", "disk"));
-    bench.operate(VolumeOperation::Enable(None));
+    bench.operate(VolumeOperation::SetOnLoss(None));
     bench.scale(1);
     bench.converge();
     let error = &bench.only().status.error;
@@ -94,7 +94,7 @@ fn an_update_that_cannot_get_its_volume_is_refused_and_stops_nothing() {
 #[test]
 fn a_volume_that_is_mounted_by_name_needs_its_own_plugin() {
     let mut bench = running(2, 0, |spec| with_volume(spec, "rows"));
-    bench.operate(VolumeOperation::Enable(None));
+    bench.operate(VolumeOperation::SetOnLoss(None));
     for (node, plugin) in [(1, "tape"), (2, "disk")] {
         bench.edit_node(node, |it| {
             let key = format!("skep.volume-driver.{plugin}");

@@ -436,7 +436,7 @@ fn a_move_may_go_to_a_node_whose_copy_a_failover_has_outdated() {
 
 #[test]
 fn records_that_start_after_a_restore_are_corrected_too() {
-    let mut bench = Bench::new((1..=3).map(skep_harness::builders::up_node).collect());
+    let mut bench = Bench::without_records((1..=3).map(skep_harness::builders::up_node).collect());
     bench.edit_cluster(|it| it.incarnation = 2);
     bench.operate(VolumeOperation::Enable(None));
     let requests = volume_requests(&bench.state);

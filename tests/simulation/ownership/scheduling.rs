@@ -20,7 +20,7 @@ fn a_reboot_gives_no_higher_priority_the_place_of_a_task_with_data() {
         option("priority", "9")(spec);
         option("preempt", "lower")(spec);
     });
-    let found = skep_manager::plan::why::why(&bench.state, &bench.others()[0], bench.state.time());
+    let found = skep_manager::testing::why(&bench.state, &bench.others()[0], bench.state.time());
     assert!(
         found.nodes[0].by[1].starts_with("web.1 is not displaced"),
         "{found:?}"

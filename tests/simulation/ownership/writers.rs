@@ -143,8 +143,7 @@ fn one_writer_is_refused_where_the_next_task_would_wait_for_good() {
         option("volume-writers", "one")(&mut spec);
         revised(&bench.state, &old, spec, Author::default())
     };
-    let refusal =
-        |bench: &Bench, new| volumes::check_update(&bench.state, &bench.service(), &new).err();
+    let refusal = |bench: &Bench, new| check_update(&bench.state, &bench.service(), &new).err();
 
     let alone = database(2, 1, start_first);
     assert_eq!(refusal(&alone, sole(&alone)), None);
@@ -153,7 +152,11 @@ fn one_writer_is_refused_where_the_next_task_would_wait_for_good() {
     shared.other(1, |spec| with_volume(spec, "rows"));
     assert!(refusal(&shared, sole(&shared)).unwrap().contains("other.1"));
 
+    // Only a service from before level 8 starts first on a volume without saying so.
     let mut updating = alone.clone();
+    for level in [7, KNOWN] {
+        updating.edit_cluster(|cluster| cluster.feature_level = level);
+    }
     updating.change(next_version);
     assert!(
         refusal(&updating, sole(&updating))

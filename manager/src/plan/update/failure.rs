@@ -301,7 +301,7 @@ fn roll_back(
         update.message =
             format!("update rolled back due to failure or early termination: {reason}");
     }
-    let back = revise::shortened(draft.base, new);
-    let back = back.and_then(|new| draft.attempt(Change::PutService(Arc::new(new))));
+    let fits = revise::check_size(draft.base, &new);
+    let back = fits.and_then(|()| draft.attempt(Change::PutService(Arc::new(new))));
     back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))
 }

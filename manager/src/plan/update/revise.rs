@@ -514,30 +514,23 @@ fn forget_oldest(state: &State, service: &mut Service) -> bool {
     oldest.map(|at| service.history.remove(at)).is_some()
 }
 
-/// Drops the oldest revisions until the service fits in an entry. Otherwise no plan could be committed any more, for
-/// any service.
-///
-/// # Errors
-/// Fails if it is still too large without them.
-pub(super) fn shortened(state: &State, mut service: Service) -> Result<Service, ApplyError> {
-    loop {
-        let put = state.compacted(Change::PutService(Arc::new(service.clone())));
-        let entry = Entry {
-            changes: vec![put],
-            ..Entry::default()
-        };
-        let bytes = encode_entry(&entry).len();
-        if bytes <= MAX_SERVICE_BYTES {
-            return Ok(service);
-        }
-        if !forget_oldest(state, &mut service) {
-            return Err(ApplyError::TooLong {
-                object: format!("service \"{}\"", service.spec.name),
-                bytes,
-                most: MAX_SERVICE_BYTES,
-            });
-        }
+/// Checks that a service fits in an entry, with free space for the progress of its update. Its stored revisions do not
+/// count, because it is written as a patch.
+pub(super) fn check_size(state: &State, service: &Service) -> Result<(), ApplyError> {
+    let put = state.compacted(Change::PutService(Arc::new(service.clone())));
+    let entry = Entry {
+        changes: vec![put],
+        ..Entry::default()
+    };
+    let bytes = encode_entry(&entry).len();
+    if bytes > MAX_SERVICE_BYTES {
+        return Err(ApplyError::TooLong {
+            object: format!("service \"{}\"", service.spec.name),
+            bytes,
+            most: MAX_SERVICE_BYTES,
+        });
     }
+    Ok(())
 }
 
 /// Returns the service with its update paused, or `None` if no update is in progress.

@@ -75,13 +75,14 @@ pub(in crate::plan) fn data_node<'a>(
     has.then_some(node)
 }
 
-/// Returns the node that has the data of a task's slot: by the records, or without them by the slot's last task.
+/// Returns the node that has the data of a task's slot: by the records, or by the slot's last task if its volumes are
+/// named after their node.
 pub(crate) fn slot_node<'a>(
     state: &'a State,
     task: &Task,
     volumes: &[SlotVolume],
 ) -> Option<&'a Node> {
-    if state.records_volumes() && volumes.iter().any(|it| it.portable) {
+    if volumes.iter().any(|it| it.portable) {
         return volumes::node_of(state, state.service(task.service)?, task.slot);
     }
     let last = slot_volumes::last_placed(state, task.service, task.slot)?;
@@ -111,8 +112,6 @@ pub(super) enum Awaited<'a> {
     Move,
     /// The node with the authoritative copy.
     Node(&'a Node),
-    /// The user's decision on the old copy, which is the only one left.
-    Recovery,
 }
 
 /// Returns the move that keeps an unplaced task from starting on an empty volume, if any.
@@ -139,10 +138,7 @@ pub(super) fn awaited<'a>(state: &'a State, task: &Task) -> Option<(&'a VolumeMo
             false => Some((record, Awaited::Node(state.node(record.from)?))),
         };
     }
-    let Some((last, node)) = last.zip(known) else {
-        let lost = moves().rfind(|it| !state.records_volumes() && is_lost(state, it, &volumes))?;
-        return Some((lost, Awaited::Recovery));
-    };
+    let (last, node) = last.zip(known)?;
     let spec = state.template(task.service, task.template)?;
     let record = moves().rfind(|record| match record.phase {
         MovePhase::Done => record.to == node.id && last.node != Some(node.id),
@@ -150,19 +146,6 @@ pub(super) fn awaited<'a>(state: &'a State, task: &Task) -> Option<(&'a VolumeMo
         _ => false,
     })?;
     Some((record, Awaited::Node(node)))
-}
-
-/// Whether the target of a finished move has left the cluster, so that only an old copy remains of one of these volumes.
-fn is_lost(state: &State, record: &VolumeMove, volumes: &[SlotVolume]) -> bool {
-    let only_old = |name: &String| {
-        let source = state.node(record.from);
-        record.has(name)
-            && source.is_some_and(|it| lists(it, name))
-            && holders(state, name).is_empty()
-    };
-    record.phase == MovePhase::Done
-        && state.node(record.to).is_none()
-        && volumes.iter().any(|it| only_old(&it.name))
 }
 
 /// Whether a slot lost its task during a failed move, unless a drain or a constraint takes it off the source anyway.
@@ -211,19 +194,9 @@ pub(crate) fn place(
             ),
             Remedy::Advice(format!("wait until the move of volume {names} has ended")),
         ),
-        Awaited::Recovery => (
-            format!(
-                "volume {names} was moved to a node that has been removed; only an old copy is left, on {from}"
-            ),
-            Remedy::Advice(format!(
-                "to use the old copy, delete volumes/NAME/move.* under the data root of {from}; to start with an empty \
-                 volume, run there: skep volume rm {}",
-                record.volumes.join(" ")
-            )),
-        ),
         Awaited::Node(node) => {
             // The records give the same node, and better advice.
-            if state.records_volumes() && volumes::waits_for(state, task) {
+            if volumes::waits_for(state, task) {
                 return None;
             }
             let unfit = filter::unfit(state, service, spec, node)
@@ -271,7 +244,7 @@ pub(crate) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
             let last = slot_volumes::last_run(state, service.id, slot);
             let elsewhere = |it: &Arc<Task>| !it.status.state.ended() && it.node != Some(node.id);
             let here = match last.and_then(|it| data_node(state, it, &volumes)) {
-                _ if state.records_volumes() && volumes.iter().all(|it| it.portable) => {
+                _ if volumes.iter().all(|it| it.portable) => {
                     volumes::node_of(state, service, slot).is_some_and(|it| it.id == node.id)
                 }
                 Some(holder) => holder.id == node.id,
