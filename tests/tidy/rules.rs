@@ -74,7 +74,7 @@ const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
 /// The API boundary, where generated types are converted.
-const API_BOUNDARY: [&str; 32] = [
+const API_BOUNDARY: [&str; 31] = [
     "manager/src/testing/stacks.rs",
     "netd/proxy/src/control.rs",
     "netd/proxy/tests/",
@@ -98,7 +98,6 @@ const API_BOUNDARY: [&str; 32] = [
     "manager/src/record/",
     "manager/src/ca/",
     "worker/src/",
-    "deploy/src/client.rs",
     "deploy/src/query.rs",
     "deploy/src/rollout/explain.rs",
     "deploy/src/rollout/follow.rs",
@@ -292,19 +291,12 @@ const FRONT_ENDS: [&str; 5] = [
     "deploy/dashboard/src/",
 ];
 
-/// They keep the released generated clients, and the functions for them.
-const RELEASED_CLIENTS: [&str; 3] = [
-    "cli/remote/src/compat.rs",
-    "deploy/src/client.rs",
-    "deploy/src/compat.rs",
-];
-
-/// The fields of deploy's `Client` and `Connection` that are generated clients.
+/// What a field that holds a generated client would be called.
 const CLIENT_FIELDS: &str = "backups bridges builds cluster_volumes container_files containers control drills encryption images \
     local local_backups monitoring notifications routing scheduling standalone streams tokens volume_moves volumes";
 
 fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
-    if !starts_with_any(path, &FRONT_ENDS) || RELEASED_CLIENTS.contains(&path) || is_test(path) {
+    if !starts_with_any(path, &FRONT_ENDS) || is_test(path) {
         return Vec::new();
     }
 
@@ -316,8 +308,7 @@ fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
     }
 
     let mut found = Vec::from_iter(words(&joined).filter(|word| {
-        let is_generated =
-            word.ends_with("_client") && !word.starts_with("in_") && *word != "skep_client";
+        let is_generated = word.ends_with("_client") && *word != "skep_client";
         *word == "with_retries" || (is_generated && joined.contains(&format!("{word}::")))
     }));
     for owner in [
