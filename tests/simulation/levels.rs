@@ -212,3 +212,16 @@ fn a_drill_is_refused_on_an_outdated_worker() {
         "{refusals}"
     );
 }
+
+#[test]
+fn an_update_does_not_stop_the_global_task_of_an_outdated_worker() {
+    let mut bench = running(2, 0, |spec| spec.mode = Mode::Global);
+    bench.edit_node(1, |node| node.description.level = MINIMUM - 1);
+    bench.new_version();
+    bench.converge_past_first_batch();
+    assert_eq!((bench.running(1), bench.running(2)), (1, 1));
+
+    bench.edit_node(1, |node| node.description.level = KNOWN);
+    bench.converge_past_first_batch();
+    assert_eq!(bench.running(2), 2);
+}
