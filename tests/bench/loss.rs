@@ -177,7 +177,7 @@ pub async fn until_whole(user: &mut User, count: usize) -> anyhow::Result<()> {
 async fn places(user: &mut User) -> anyhow::Result<BTreeMap<String, u32>> {
     let message = wire::ListTasksRequest {
         only_live: true,
-        ..v1::ListTasksRequest::default()
+        ..wire::ListTasksRequest::default()
     };
     let response = persist(async || user.list_tasks(message.clone()).await).await?;
     let mut places = BTreeMap::new();

@@ -227,7 +227,7 @@ fn turns(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
 async fn containers(cluster: &Cluster, user: &mut User) -> anyhow::Result<Containers> {
     let message = wire::ListTasksRequest {
         only_live: true,
-        ..v1::ListTasksRequest::default()
+        ..wire::ListTasksRequest::default()
     };
     let response = persist(async || user.list_tasks(message.clone()).await).await?;
     let mut found = Containers::new();

@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use skep_harness::builders;
-use skep_manager::plan::{Ids, Liveness, SessionState, plan, runs};
+use skep_manager::plan::{Ids, Liveness, SessionState};
 use skep_manager::raft::Replicated;
 use skep_manager::record::encode_log_entry;
 use skep_manager::state::{Change, Entry, LogEntry, State, VolumeOperation};
+use skep_manager::testing::{cron, plan};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
@@ -156,7 +157,7 @@ fn idle_schedules() -> anyhow::Result<Line> {
     let (state, mut times) = (&mut cluster.state, Vec::new());
     while times.len() < 1000 {
         let begin = Instant::now();
-        let operations = runs::advance(&state.clone(), Default::default());
+        let operations = cron::advance(&state.clone(), Default::default());
         times.extend(operations.is_empty().then(|| begin.elapsed()));
         state.apply_log_entry(
             state.applied() + 1,

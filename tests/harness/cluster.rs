@@ -8,13 +8,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
-use skep_deploy::client::Client;
+use skep_client::Client;
 use skep_deploy::rollout::follow;
 use skep_lab::{DaemonStatus, Lab, LabOptions};
 use skep_proto::rollout::{Request, Until};
 
-#[doc(hidden)]
-pub use crate::compat::in_cluster::*;
 use crate::ended;
 pub use crate::ended::CommandOutput;
 use crate::load::Load;

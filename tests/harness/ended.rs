@@ -1,7 +1,5 @@
 //! Runs a command with a timeout and captures its output.
 
-#[doc(hidden)]
-pub use crate::compat::in_ended::*;
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
 use std::thread;

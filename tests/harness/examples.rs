@@ -5,7 +5,6 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
-pub use crate::compat::in_examples::feeds;
 use crate::programs::{Layout, write};
 
 const PATH: [&str; 2] = [

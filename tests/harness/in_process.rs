@@ -23,8 +23,6 @@ use skep_proto::wire::{self, WireId};
 
 mod fake_worker;
 
-#[doc(hidden)]
-pub use crate::compat::in_in_process::*;
 pub use fake_worker::FakeWorker;
 
 /// Nothing is waited for longer than this.

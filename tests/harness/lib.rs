@@ -11,7 +11,6 @@
 pub mod builders;
 pub mod check;
 pub mod cluster;
-mod compat;
 pub mod docker;
 pub mod ended;
 pub mod examples;

@@ -1,7 +1,5 @@
 //! A load generator: sends requests at a steady rate, each on its own connection, and records every result.
 
-#[doc(hidden)]
-pub use crate::compat::in_load::*;
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

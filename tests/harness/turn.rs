@@ -8,9 +8,6 @@ use std::thread::{self, ThreadId};
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-#[doc(hidden)]
-pub use crate::compat::in_turn::*;
-
 static HOLDERS: Mutex<Holders> = Mutex::new(Holders {
     threads: Vec::new(),
     is_exclusive: false,

@@ -33,6 +33,7 @@ async fn open(
         ..NodeDescription::default()
     };
     let hello = wire::WorkerMessage {
+        conditions: None,
         message: Some(wire::worker_message::Message::Hello(wire::Hello {
             version: 1,
             description: Some((&description).into()),

@@ -28,7 +28,7 @@ use skep_proto::wire::stacks_client::StacksClient;
 use skep_proto::wire::tokens_client::TokensClient;
 use skep_worker::db::Db;
 use skep_worker::identity::IdentityStore;
-use skep_worker::step::Moment;
+use skep_worker::testing::step::Moment;
 use skep_worker::volumes::Volumes;
 
 /// A directory for each release; `docs/internals/contributing.md` says how one is made.
@@ -297,7 +297,7 @@ async fn a_worker_reads_the_stored_assignment_of_each_release() {
             )
         };
         let before = records(&db);
-        db.migrate().await.expect("a migration");
+        assert!(!before.0.is_empty(), "{}", release.display());
         db.close().await;
         IdentityStore::new(root.path())
             .migrate()

@@ -22,6 +22,7 @@ type Sender = mpsc::Sender<wire::WorkerMessage>;
 
 async fn send_message(sender: &Sender, message: ToManager) {
     let message = wire::WorkerMessage {
+        conditions: None,
         message: Some(message),
     };
     sender.send(message).await.expect("a session");
@@ -77,6 +78,7 @@ async fn a_worker_reconnects_when_its_report_is_not_committed() {
             tokio::select! {
                 message = inbound.message() => if !matches!(message, Ok(Some(_))) { return },
                 _ = ticker.tick() => drop(sender.try_send(wire::WorkerMessage {
+                    conditions: None,
                     message: Some(ToManager::Beat(wire::Beat::default())),
                 })),
             }

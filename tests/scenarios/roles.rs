@@ -239,6 +239,7 @@ async fn a_worker_is_reached_at_its_new_address() {
             ..Default::default()
         };
         let first = wire::WorkerMessage {
+            conditions: None,
             message: Some(wire::worker_message::Message::Hello(hello)),
         };
         let session = leader.session(tokio_stream::iter([first])).await;

@@ -25,7 +25,7 @@ async fn administrator(manager: &SingleManager) -> AccessToken {
             name: "anna".into(),
             role: Some(wire::token_spec::Role::Admin(wire::AdminRole {})),
         }),
-        lasts_ms: None,
+        ..Default::default()
     };
     let mut tokens = TokensClient::new(manager.manager.user_service());
     let made = tokens.create_token(message).await.expect("a token");

@@ -146,6 +146,7 @@ impl FakeWorker {
 fn worker_message(message: ToManager) -> wire::WorkerMessage {
     wire::WorkerMessage {
         message: Some(message),
+        conditions: None,
     }
 }
 
