@@ -43,7 +43,7 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
     for id in state.jobs_to_examine(observed.wall) {
         let limit = state
             .service(id)
-            .and_then(|service| JobOptions::of(&service.spec)?.max_run_time);
+            .and_then(|service| service.spec.scheduled_job()?.max_run_time);
         let runs = state.job(id).into_iter().flat_map(|job| job.running());
         let deadlines = runs.filter_map(|run| Some(run.started.0.after(limit?)));
         if let Some(at) = deadlines.filter(|at| *at > observed.now).min() {
@@ -103,8 +103,8 @@ pub fn suspend(
 }
 
 /// The options of a service that has to be a scheduled job.
-pub(crate) fn options(service: &Service) -> Result<JobOptions<'_>, String> {
-    JobOptions::of(&service.spec).ok_or_else(|| {
+pub(crate) fn options(service: &Service) -> Result<&JobOptions, String> {
+    service.spec.scheduled_job().ok_or_else(|| {
         format!(
             "service {} is not a scheduled job; list those with: skep job ls",
             service.spec.name
@@ -116,7 +116,7 @@ pub(crate) fn options(service: &Service) -> Result<JobOptions<'_>, String> {
 struct JobEdit<'a> {
     state: &'a State,
     service: &'a Service,
-    options: JobOptions<'a>,
+    options: &'a JobOptions,
     now: ClusterTime,
     wall: WallTime,
     job: Job,
@@ -173,7 +173,7 @@ impl<'a> JobEdit<'a> {
     }
 
     fn schedule(&self) -> Option<Schedule> {
-        Schedule::new(self.options.expression, self.options.time_zone).ok()
+        Schedule::new(&self.options.expression, self.options.time_zone.as_deref()).ok()
     }
 
     fn follow_schedule(&mut self) {
@@ -261,7 +261,8 @@ impl<'a> JobEdit<'a> {
         let mut tasks = self.state.tasks_of(self.service.id);
         let is_in_use = !self.job.has_run
             && tasks.any(|it| it.desired <= TaskState::Running && !it.status.state.ended());
-        match (self.options.overlap, active.first().map(|it| it.number)) {
+        let overlap = self.options.overlap(self.service.spec.mode);
+        match (overlap, active.first().map(|it| it.number)) {
             (Overlap::Replace, _) => {
                 for run in active {
                     (run.status, run.ended) = (RunStatus::Replaced, Some((self.now, self.wall)));

@@ -121,7 +121,7 @@ fn has_one_writer(spec: &ServiceSpec, mount: &Mount) -> bool {
         MountSource::Tmpfs { .. } => None,
     };
     name.filter(|_| !mount.read_only)
-        .is_some_and(|name| match VolumeWriters::of(&spec.labels) {
+        .is_some_and(|name| match spec.options().volume_writers {
             Some(writers) => writers == VolumeWriters::One,
             None => {
                 spec.mode.replicas().is_none_or(|replicas| replicas <= 1) || may_name_slot(name)
@@ -200,7 +200,7 @@ fn shares_volume(state: &State, service: &Service) -> bool {
         .services()
         .filter(|other| other.id != service.id && !other.spec.mode.is_job());
     let mut written = others.flat_map(|other| other.spec.task.container.written_volumes());
-    VolumeWriters::of(&service.spec.labels).is_none() && written.any(|(name, _)| is_own(name))
+    service.spec.options().volume_writers.is_none() && written.any(|(name, _)| is_own(name))
 }
 
 /// Removes the runs that are over. A client removes its own, but it may be gone.
@@ -302,7 +302,7 @@ mod tests {
                 "{replicas} {writers:?}"
             );
             assert_eq!(warnings.len(), usize::from(read_only));
-            assert_eq!(VolumeWriters::of(&job.labels).is_some(), is_sole);
+            assert_eq!(job.options().volume_writers.is_some(), is_sole);
         }
     }
 

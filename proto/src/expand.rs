@@ -133,7 +133,12 @@ pub fn check_spec_templates(
     let new = |text: &Text<'_>| !before.into_iter().flat_map(texts).any(|it| it == *text);
     let mut all = texts(container).filter(|text| may_be_template(text.2));
     all.try_for_each(|text| match parse_checked(text.2) {
-        Err(error) if new(&text) => Err(invalid_template(text.0, text.1, &error)),
+        Err(error) if new(&text) => {
+            let mut invalid = invalid_template(text.0, text.1, &error);
+            // The braces may be meant for the application.
+            invalid.reason += r#"; for literal braces, write {{"{{"}} in place of {{"#;
+            Err(invalid)
+        }
         _ => Ok(()),
     })
 }
@@ -188,7 +193,7 @@ impl TemplateContext {
             hostname: "node-1".to_owned(),
             os: "linux".to_owned(),
             arch: "x86_64".to_owned(),
-            labels: spec.labels.clone(),
+            labels: spec.labels.to_map(),
         };
         Self::new(&Subject {
             service: ServiceId::new(1),

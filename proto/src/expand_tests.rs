@@ -8,7 +8,7 @@ fn service(edit: impl FnOnce(&mut ContainerSpec)) -> ServiceSpec {
     let mut container = ContainerSpec::new("x");
     edit(&mut container);
     let mut spec = ServiceSpec::new("web", TaskSpec::new(container));
-    spec.labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]);
+    spec.labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]).into();
     spec
 }
 

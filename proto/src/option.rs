@@ -1,9 +1,10 @@
 //! Service options that are stored as `skep.*` labels, so that Docker's clients can set them too.
 //!
-//! [`ALL`] gives each its flag, its stack file key and its help.
+//! [`ALL`] gives each its flag, its stack file key and its help. [`ServiceOptions`] has their values.
 
 mod backup;
 mod job;
+mod labels;
 mod placement;
 mod routing;
 mod schedule;
@@ -15,9 +16,10 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::spec::ServiceSpec;
-pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, STACK_OPTIONS};
-pub use job::{JobOptions, Overlap, SCHEDULE, is_scheduled};
-pub use placement::{AFFINITY, AffinityRule, PlacementOptions, wants_spare_image};
+pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, Dump, STACK_OPTIONS};
+pub use job::{JobOptions, Overlap, SCHEDULE};
+pub use labels::{ServiceLabels, ServiceOptions};
+pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
 pub use routing::{ROUTE, RoutingOptions};
 pub use schedule::Schedule;
 pub use writers::{VOLUME_WRITERS, VolumeWriters};
@@ -148,7 +150,7 @@ impl ServiceOption {
         };
         self.check(value)?;
         if self.group == Group::Backup {
-            return BackupOptions::of(spec).check(self);
+            return backup::check(spec, self);
         }
 
         let is = |other: Self| self.label == other.label;
@@ -157,7 +159,7 @@ impl ServiceOption {
         let writes_path = spec.task.container.written_paths().next().is_some();
         let reason = if is(SCHEDULE) && !spec.mode.is_job() {
             "only a job can have a schedule; set the mode replicated-job or global-job"
-        } else if self.group == Group::Schedule && !is_scheduled(spec) {
+        } else if self.group == Group::Schedule && !spec.is_scheduled() {
             "it applies only to a job with a schedule"
         } else if is(ROUTE) && !spec.can_have_routes() {
             "a job, or a service on the network host or none, cannot have routes"
@@ -200,8 +202,7 @@ pub enum VolumeLoss {
 }
 
 impl VolumeLoss {
-    /// Returns the value in a service's labels. An invalid one counts as none.
-    pub fn of(labels: &BTreeMap<String, String>) -> Option<Self> {
+    fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
         labels.get(ON_VOLUME_LOSS.label)?.parse().ok()
     }
 }
@@ -246,7 +247,5 @@ mod tests {
                 changed(&labels, old.as_ref()).try_for_each(|(it, value)| it.check(value));
             assert_eq!(checked.is_ok(), valid, "{new}");
         }
-        assert_eq!(VolumeLoss::of(&labels("empty")), Some(VolumeLoss::Empty));
-        assert_eq!(VolumeLoss::of(&labels("mine")), None);
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use crate::constraint::{Constraint, Key};
 use crate::ids::NetworkId;
+use crate::option::{ServiceLabels, ServiceOptions};
 use crate::resources::{Limits, Resources};
 
 pub use autoscale::Autoscale;
@@ -39,8 +40,8 @@ pub const PLATFORM_LABEL: &str = "skep.stack.platform";
 pub struct ServiceSpec {
     /// Unique in the cluster; also the service's DNS name.
     pub name: String,
-    /// The user's labels on the service.
-    pub labels: BTreeMap<String, String>,
+    /// The user's labels on the service, which include its options.
+    pub labels: ServiceLabels,
     /// The scheduling mode, which determines the number of tasks.
     pub mode: Mode,
     /// Lets the managers set the replica count by CPU use.
@@ -77,7 +78,7 @@ impl ServiceSpec {
     pub fn new(name: impl Into<String>, task: TaskSpec) -> Self {
         Self {
             name: name.into(),
-            labels: BTreeMap::new(),
+            labels: ServiceLabels::default(),
             mode: Mode::Replicated { replicas: 1 },
             autoscale: None,
             task,
@@ -90,6 +91,11 @@ impl ServiceSpec {
         }
     }
 
+    /// Returns the options that its labels set.
+    pub fn options(&self) -> &ServiceOptions {
+        self.labels.options()
+    }
+
     /// Whether going from this spec to `other` replaces no task.
     pub fn same_tasks(&self, other: &Self) -> bool {
         self.task == other.task && self.same_ports(other)
@@ -97,8 +103,7 @@ impl ServiceSpec {
 
     /// Whether the tasks of both are reached from outside in the same way. A route puts them on the ingress network.
     pub fn same_ports(&self, other: &Self) -> bool {
-        let is_routed =
-            |it: &Self| it.labels.contains_key(crate::option::ROUTE.label) && it.can_have_routes();
+        let is_routed = |it: &Self| it.options().routing.has_label && it.can_have_routes();
         self.ports == other.ports && is_routed(self) == is_routed(other)
     }
 

@@ -1,4 +1,4 @@
-//! Names and scopes of volume plugins, and the labels that carry them in released messages. Pure.
+//! Names and scopes of volume plugins, and the engine labels that list them. Pure.
 
 use std::collections::BTreeMap;
 
@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 pub const LOCAL: &str = "local";
 /// A node has the engine label `skep.volume-driver.NAME`, with the scope as its value, for each plugin that responds.
 pub const NODE_LABEL_PREFIX: &str = "skep.volume-driver.";
-/// In the messages of the `Volumes` service, the plugin of a volume. It is not stored or shown as a label.
+/// A client of 0.4.0 repeats the driver of a new volume in this label, which is not to be stored.
 pub const DRIVER_LABEL: &str = "skep.volume-driver";
-/// Likewise for its scope.
-pub const SCOPE_LABEL: &str = "skep.volume-scope";
 /// A socket's path, which contains the name, has 108 bytes at most.
 const MAX_NAME: usize = 64;
 
@@ -75,22 +73,6 @@ pub fn scope_on(labels: &Labels, plugin: &str) -> Option<Scope> {
 /// Returns the volume drivers of a node with these engine labels, the built-in one first.
 pub fn drivers(labels: &Labels) -> impl Iterator<Item = &str> {
     std::iter::once(LOCAL).chain(on_node(labels).map(|it| it.0))
-}
-
-/// Removes the driver and the scope from the labels of a volume in a message, and returns them.
-pub fn take_driver(labels: &mut Labels) -> (String, Scope) {
-    let (driver, scope) = (labels.remove(DRIVER_LABEL), labels.remove(SCOPE_LABEL));
-    (
-        driver.unwrap_or_else(|| LOCAL.to_owned()),
-        scope.as_deref().map(Scope::of).unwrap_or_default(),
-    )
-}
-
-/// Adds the driver to the labels in a request that creates a volume.
-pub fn request_driver(labels: &mut Labels, driver: &str) {
-    if driver != LOCAL {
-        labels.insert(DRIVER_LABEL.to_owned(), driver.to_owned());
-    }
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ impl From<&Service> for Summary {
         Self {
             id: service.id,
             name: service.spec.name.clone(),
-            labels: service.spec.labels.clone(),
+            labels: service.spec.labels.to_map(),
             mode: service.spec.mode,
             template: service.template,
             revision: service.revision,

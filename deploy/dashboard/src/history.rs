@@ -4,7 +4,6 @@ use anyhow::Result;
 use serde_json::{Value, to_value};
 use skep_client::{Client, Code, rpc};
 use skep_deploy::query;
-use skep_proto::option::BackupOptions;
 use skep_proto::wire;
 
 use crate::events::RecentEvents;
@@ -88,13 +87,13 @@ async fn usage(
 
 pub(crate) async fn backups(client: &Client, reference: &str) -> Result<Value> {
     let spec = query::service_of(query::service_entry(client, reference).await?)?.spec;
-    let options = BackupOptions::of(&spec);
+    let options = &spec.options().backup;
     let mut view = views::Backups {
-        schedule: options.schedule().map(str::to_owned),
+        schedule: options.schedule.clone(),
         ..Default::default()
     };
     // Listing reads the repository.
-    if spec.task.container.mounts.is_empty() && options.dump().is_none() {
+    if spec.task.container.mounts.is_empty() && options.dump.is_none() {
         return Ok(to_value(view)?);
     }
 

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
-use skep_proto::option::BackupOptions;
 use skep_proto::spec::{Mode, Mount, MountSource, ServiceSpec};
 
 use crate::views;
@@ -31,7 +30,7 @@ pub(crate) fn mounts(spec: &ServiceSpec) -> Vec<views::Mount> {
         target: mount.target.clone(),
         source: source(mount),
         read_only: mount.read_only,
-        in_backups: BackupOptions::of(spec).includes(mount),
+        in_backups: spec.backs_up(mount),
     });
     rows.collect()
 }

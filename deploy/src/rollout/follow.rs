@@ -218,7 +218,7 @@ fn broken(error: &RpcError) -> bool {
 fn wanted(service: &Service, completed: Option<u32>, desired: u32, tasks: usize) -> u32 {
     match (completed, service.spec.mode) {
         (None, _) => desired,
-        _ if skep_proto::option::is_scheduled(&service.spec) => 0,
+        _ if service.spec.is_scheduled() => 0,
         (Some(_), Mode::ReplicatedJob { total, .. }) => total,
         (Some(done), _) => done
             .saturating_add(desired)

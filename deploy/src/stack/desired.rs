@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::network::NetworkSpec;
-use skep_proto::option::{ROUTE, is_scheduled};
 use skep_proto::route::Route;
 pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
@@ -36,7 +35,7 @@ impl DesiredStack {
 
         let specs = self.services.iter().map(|service| &service.spec);
         specs
-            .filter(|spec| awaited.contains(&spec.name) && !is_scheduled(spec))
+            .filter(|spec| awaited.contains(&spec.name) && !spec.is_scheduled())
             .map(|spec| spec.name.clone())
             .collect()
     }
@@ -122,14 +121,8 @@ pub enum Condition {
 
 /// The names of the secrets that the routes of a service use.
 pub(super) fn route_secrets(spec: &ServiceSpec) -> Vec<String> {
-    let label = spec.labels.get(ROUTE.label);
-    let routes = label.and_then(|label| Route::list(label).ok());
-    routes
-        .iter()
-        .flatten()
-        .flat_map(Route::secrets)
-        .cloned()
-        .collect()
+    let routes = spec.options().routing.routes.iter();
+    routes.flat_map(Route::secrets).cloned().collect()
 }
 
 /// Where the keys of a service are written.

@@ -51,7 +51,7 @@ pub(super) fn check(plan: &Plan) -> Result<Vec<String>, ComposeError> {
 
 fn overlap(new: &ServiceSpec, old: &ServiceSpec) -> Option<Overlap> {
     let allows_many =
-        |spec: &ServiceSpec| VolumeWriters::of(&spec.labels) == Some(VolumeWriters::Many);
+        |spec: &ServiceSpec| spec.options().volume_writers == Some(VolumeWriters::Many);
     if allows_many(new) || allows_many(old) {
         return None;
     }

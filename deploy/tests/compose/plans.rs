@@ -1,6 +1,5 @@
 //! Tests of plans from the cluster's current state to the state in the files.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -218,7 +217,7 @@ fn missing_external_objects_are_refused() {
     assert!(refused(&other, &present).contains("internal differs"));
     let mut foreign = deployed(FILES);
     let mut spec = (*foreign.services[0].spec).clone();
-    spec.labels = BTreeMap::new();
+    spec.labels.clear();
     foreign.services[0].spec = Arc::new(spec);
     assert!(refused(FILES, &foreign).contains("belongs to no stack"));
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use skep_proto::file::{File, FileKind};
 use skep_proto::glob;
 use skep_proto::network::Predefined;
-use skep_proto::option::{PlacementOptions, secret_env};
+use skep_proto::option::{secret_env};
 use skep_proto::spec::{
     CgroupOptions, ContainerSpec, IpcMode, Mount, MountSource, Namespaces, NetworkUse, PidMode,
     Privileges, Propagation, STACK_LABEL, Seccomp, ServiceSpec, TaskSpec, UsernsMode, VolumeUse,
@@ -117,9 +117,9 @@ impl Survey<'_> {
             self.found
                 .extend(reach.map(|reach| reach.with((port.protocol, port.mode, port.address))));
         }
-        for rule in PlacementOptions::of(labels).affinity {
+        for rule in &labels.options().placement.affinity {
             if !self.access.owns_name(&rule.service) {
-                self.found.insert(Reach::new(Kind::Service, rule.service));
+                self.found.insert(Reach::new(Kind::Service, rule.service.clone()));
             }
         }
     }

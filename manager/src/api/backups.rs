@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire;
@@ -102,7 +101,7 @@ impl Backups for Control {
         if message.service != CLUSTER {
             let service = resolve::service(&state, &message.service)?;
             name.clone_from(&service.spec.name);
-            if BackupOptions::of(&service.spec).included().next().is_none() {
+            if service.spec.backed_up_mounts().next().is_none() {
                 return Err(Status::failed_precondition(format!(
                     "cannot back up {name}: it writes to no named local volume; to back up a bind mount, list it with: \
                      skep service update --backup-bind PATH {name}"

@@ -8,7 +8,6 @@ use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::image::{BUILT_IN, Digest, Image, ImageRef, RegistryAuth, familiar};
-use skep_proto::option::wants_spare_image;
 use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
 use skep_proto::wire;
 use tokio::sync::OnceCell;
@@ -307,7 +306,7 @@ impl Control {
             let container = &service.spec.task.container;
             let ImageRef { name, digest } = &container.image;
             let pulls = container.pull == PullPolicy::Always
-                || !wants_spare_image(&service.spec.labels)
+                || !service.spec.options().has_spare_image
                     && state
                         .image(name)
                         .is_none_or(|image| image.named_by.is_some());

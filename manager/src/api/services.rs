@@ -163,7 +163,7 @@ pub(super) fn validate_spec(
             spec.name, option.label
         ))
     };
-    for (option, _) in option::changed(&spec.labels, old.map(|it| &it.labels)) {
+    for (option, _) in option::changed(&spec.labels, old.map(|old| &*old.labels)) {
         option.check_in(spec).map_err(|why| refused(option, why))?;
     }
     check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;

@@ -8,7 +8,6 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::log::LogConfig;
 use skep_proto::login::Logins;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
@@ -53,7 +52,7 @@ fn of_spec(state: &State, service: &Service) -> Vec<String> {
 }
 
 fn of_backups(state: &State, service: &Service) -> Vec<String> {
-    let schedule = BackupOptions::of(&service.spec).schedule();
+    let schedule = service.spec.options().backup.schedule.as_ref();
     schedule.map_or_else(Vec::new, |_| {
         crate::backups::sources::warnings(state, service)
     })
@@ -85,7 +84,7 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
         warnings.extend(volumes::writer_on_each_node(state, new));
         warnings.extend(of_backups(state, new));
     }
-    let is_backed_up = |service: &Service| BackupOptions::of(&service.spec).schedule().is_some();
+    let is_backed_up = |service: &Service| service.spec.options().backup.schedule.is_some();
     if is_backed_up(old) && !is_backed_up(new) {
         warnings.push(format!(
             "{} is no longer backed up; the backups that exist are kept",

@@ -434,7 +434,7 @@ impl BackupCalls {
     /// credentials get them, and open it.
     pub(crate) async fn warnings(&self, state: &State, settings: &Settings) -> Vec<String> {
         let services = state.services().filter(|service| {
-            BackupOptions::of(&service.spec).schedule().is_some()
+            service.spec.options().backup.schedule.is_some()
                 || state.backup_records().contains_key(&service.spec.name)
         });
         let parts = services.flat_map(|service| sources::parts(state, service));
@@ -506,7 +506,7 @@ impl BackupCalls {
         let entry = write_entry(&describe(&state, service, part, &host));
         let max_pause = state
             .service_named(service)
-            .map(|service| BackupOptions::of(&service.spec).max_pause());
+            .map(|service| service.spec.options().backup.max_pause);
         let cluster_state = if part.node.is_none() {
             Self::encode(state.clone()).await?
         } else {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::backup::Retention;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 
@@ -399,5 +398,6 @@ fn retention(state: &State, service: &str) -> Option<Retention> {
     if service == CLUSTER {
         return state.backup_settings()?.cluster_keep.parse().ok();
     }
-    BackupOptions::of(&state.service_named(service)?.spec).retention()
+    let options = state.service_named(service)?.spec.options();
+    options.backup.retention.clone()
 }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 
@@ -29,8 +28,8 @@ fn schedule_of<'a>(state: &'a State, service: &str) -> Option<Cron<'a>> {
     if service == CLUSTER {
         return Some((&state.backup_settings()?.cluster_schedule, None));
     }
-    let options = BackupOptions::of(&state.service_named(service)?.spec);
-    Some((options.schedule()?, options.time_zone()))
+    let options = &state.service_named(service)?.spec.options().backup;
+    Some((options.schedule.as_deref()?, options.time_zone.as_deref()))
 }
 
 /// Returns the operation after which a run starts. Requests that wait for the same active run share the next one.
@@ -154,7 +153,7 @@ pub(super) fn decide(
     let records = state.backup_records();
     let scanned = state.services().take_while(|_| may_scan);
     let scheduled = scanned.filter(|service| {
-        service.removed.is_none() && BackupOptions::of(&service.spec).schedule().is_some()
+        service.removed.is_none() && service.spec.options().backup.schedule.is_some()
     });
     let new = scheduled
         .map(|service| &service.spec.name)
@@ -224,9 +223,9 @@ impl RecordEdit<'_> {
 
     fn follow_drill_schedule(&mut self, decisions: &mut Decisions) {
         let service = self.state.service_named(self.service);
-        let options = service.map(|service| BackupOptions::of(&service.spec));
+        let options = service.map(|service| &service.spec.options().backup);
         let schedule =
-            options.and_then(|options| Some((options.drill_schedule()?, options.time_zone())));
+            options.and_then(|options| Some((options.drill_schedule.as_deref()?, options.time_zone.as_deref())));
         let Some((timer, due)) = advance(
             &self.record.drills.timer,
             schedule,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, Mount, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, TaskState};
@@ -60,7 +59,7 @@ fn slots(state: &State, service: &Service) -> Vec<Slot> {
 /// Returns the mounts that a backup of a slot has. During an update, and after a failed one, the tasks that run may write
 /// to others than the service's spec names.
 fn mounts(state: &State, service: &Service, slot: Slot, node: NodeId) -> Vec<Mount> {
-    let included = |spec: &ServiceSpec| Vec::from_iter(BackupOptions::of(spec).included().cloned());
+    let included = |spec: &ServiceSpec| Vec::from_iter(spec.backed_up_mounts().cloned());
     let tasks = state.tasks_in(service.id, slot);
     let running =
         tasks.filter(|task| task.node == Some(node) && task.status.state == TaskState::Running);
@@ -104,7 +103,7 @@ fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<Str
 }
 
 pub(super) fn dump_command(service: &Service) -> Option<&str> {
-    BackupOptions::of(&service.spec).dump()
+    Some(&service.spec.options().backup.dump.as_ref()?.command)
 }
 
 /// Returns the parts of a new run. One that cannot succeed has its result already.
@@ -155,16 +154,17 @@ pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
 
 /// Returns the warnings about the backups of a service.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
-    let (options, name) = (BackupOptions::of(&service.spec), &service.spec.name);
-    let mut warnings = Vec::from_iter(options.left_out());
+    let spec = &service.spec;
+let name = &spec.name;
+    let mut warnings = Vec::from_iter(spec.left_out_of_backups());
     if state.backup_settings().is_none() {
         warnings.push(format!(
             "the backups of {name} will fail until the cluster has a repository; set one with: skep backup config"
         ));
     }
 
-    let targets = Vec::from_iter(options.included().map(|mount| &*mount.target));
-    if options.dump().is_some() && targets.len() > 1 {
+    let targets = Vec::from_iter(spec.backed_up_mounts().map(|mount| &*mount.target));
+    if spec.options().backup.dump.is_some() && targets.len() > 1 {
         warnings.push(format!("the backups of {name} hold only its dump, and no files; a restore starts each of {} empty, and loads the dump", targets.join(", ")));
     }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
 use skep_proto::task::{Slot, TaskState};
@@ -80,15 +79,15 @@ pub(crate) fn plan(
             is_scheduled: false,
         });
     }
-    let options = BackupOptions::of(&service.spec);
-    if snapshot.is_dump && options.load().and(options.dump()).is_none() {
+    let options = &service.spec.options().backup;
+    if snapshot.is_dump && options.dump.is_none() {
         return Err(Refusal(NO_LOAD_COMMAND.to_owned()));
     }
 
     check_alone(state, &restore)?;
     if restore.is_drill {
         if let Some(command) = options
-            .drill_command()
+            .drill_command.as_deref()
             .filter(|_| restore.command.is_empty())
         {
             restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
@@ -223,7 +222,7 @@ pub(crate) fn missing(state: &State, restore: &Restore) -> Vec<String> {
     };
 
     let mut wanted = BTreeSet::new();
-    for mount in BackupOptions::of(&service.spec).included() {
+    for mount in service.spec.backed_up_mounts() {
         let slots = restore.slots().into_iter();
         wanted.extend(slots.filter_map(|slot| slot_volumes::source_of(service, slot, node, mount)));
     }

@@ -165,7 +165,7 @@ fn template_inputs(
     let mut labels = template_labels(service, task.template, spec).clone();
     if is_sole {
         labels.insert(VOLUME_WRITERS.label.to_owned(), "one".to_owned());
-    } else if VolumeWriters::of(&labels) == Some(VolumeWriters::One) {
+    } else if labels.options().volume_writers == Some(VolumeWriters::One) {
         labels.remove(VOLUME_WRITERS.label);
     }
 
@@ -175,7 +175,7 @@ fn template_inputs(
         hostname: node.description.hostname.clone(),
         os: node.description.os.clone(),
         arch: node.description.arch.clone(),
-        labels,
+        labels.to_map(),
     }))
 }
 

@@ -6,7 +6,6 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::option::wants_spare_image;
 use skep_proto::task::TaskState;
 
 use crate::plan::level;
@@ -23,8 +22,8 @@ pub(crate) fn for_failover(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
     let mut found = cluster_only(state);
     for service in state.services().filter(|service| service.removed.is_none()) {
         let container = &service.spec.task.container;
-        let fails_over =
-            service.spec.mode.replicas() > Some(0) && wants_spare_image(&service.spec.labels);
+        let fails_over = service.spec.mode.replicas() > Some(0)
+            && service.spec.options().has_spare_image;
         if let Some(digest) = container
             .image
             .digest

@@ -107,7 +107,7 @@ pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
             let allows_empty = labels
                 .get(ALLOW_EMPTY_VOLUMES)
                 .is_some_and(|value| value == "true");
-            match VolumeLoss::of(labels) {
+            match service.spec.options().on_volume_loss {
                 Some(on_loss) => on_loss == VolumeLoss::Wait,
                 None => !allows_empty && service.spec.lost_after.is_none(),
             }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, NodeState};
-use skep_proto::option::is_scheduled;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
@@ -37,7 +36,7 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
         let Some(service) = draft.state.service(id).cloned() else {
             continue;
         };
-        if is_scheduled(&service.spec) && service.removed.is_none() {
+        if service.spec.is_scheduled() && service.removed.is_none() {
             cron::advance(draft, &service);
             continue;
         }
@@ -95,7 +94,7 @@ pub(super) enum Claim {
 
 /// Returns the desired state of a slot of the service.
 pub(super) fn claim(state: &State, service: &Service, slot: Slot) -> Claim {
-    if is_scheduled(&service.spec) && service.removed.is_none() {
+    if service.spec.is_scheduled() && service.removed.is_none() {
         return match (state.run_in(service.id, slot), slot) {
             (_, Slot::Node(node)) if state.node(node).is_none() => Claim::Empty,
             (None, _) => Claim::Keep,

@@ -187,7 +187,7 @@ fn lacks_node(slot: &SlotState) -> bool {
 
 impl Survey<'_> {
     fn tasks(&mut self, service: &Service) -> Tasks {
-        if skep_proto::option::is_scheduled(&service.spec) {
+        if service.spec.is_scheduled() {
             // A deploy neither starts a run nor waits for one.
             return Tasks {
                 slots: Vec::new(),

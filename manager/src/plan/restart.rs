@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use skep_proto::backoff::Backoff;
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
 use skep_proto::spec::{RestartCondition, RestartPolicy};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -103,7 +102,7 @@ fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy
     let before = state.restarts(service.id, task.slot);
     let before = before.filter(|before| before.template == template);
     let mut policy = spec.restart.clone();
-    if is_scheduled(&service.spec) && policy.max_attempts.is_none() {
+    if service.spec.is_scheduled() && policy.max_attempts.is_none() {
         (policy.max_attempts, policy.window) = (Some(cron::DEFAULT_MAX_RESTARTS), Duration::ZERO);
     }
     let has_attempts =

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node};
-use skep_proto::option::{JobOptions, Overlap};
+use skep_proto::option::Overlap;
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -97,8 +97,10 @@ fn must_run_alone(state: &State, task: &Task) -> bool {
         return false;
     };
     let is_single_writer = service.spec.is_single_writer(spec);
-    let forbids_overlap =
-        JobOptions::of(&service.spec).is_some_and(|job| job.overlap == Overlap::Forbid);
+    let forbids_overlap = service
+        .spec
+        .scheduled_job()
+        .is_some_and(|job| job.overlap(service.spec.mode) == Overlap::Forbid);
 
     // The lease of a fenced task ends it before its replacement starts.
     !spec.fenced && (is_single_writer || forbids_overlap)

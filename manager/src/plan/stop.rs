@@ -13,7 +13,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::network::Predefined;
 use skep_proto::node::Availability;
-use skep_proto::option::{PlacementOptions, is_scheduled};
 use skep_proto::service::Service;
 use skep_proto::spec::{PublishMode, RestartCondition, ServiceSpec, UpdateConfig, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -376,7 +375,7 @@ impl<'a> Guard<'a> {
     }
 
     fn check_volume_move(&mut self, service: &Service, task: &Task) -> Result<(), Refusal> {
-        if is_scheduled(&service.spec) && !service.spec.mode.is_global() {
+        if service.spec.is_scheduled() && !service.spec.mode.is_global() {
             return Err(Refusal::RunActive);
         }
         if service.spec.mode.replicas().is_none() || attempt::runs_once(self.state, task) {
@@ -481,9 +480,7 @@ pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
     let on_host = spec.ports.iter().any(|port| port.mode == PublishMode::Host)
         || Predefined::of_task(&spec.task) == Some(Predefined::Host);
     why_no_overlap(spec).or(match () {
-        () if PlacementOptions::of(&spec.labels).binpack => {
-            Some("its placement strategy is binpack")
-        }
+        () if spec.options().placement.binpack => Some("its placement strategy is binpack"),
         () if on_host => Some("clients reach its tasks at the addresses of their nodes"),
         () => None,
     })

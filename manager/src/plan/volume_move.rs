@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
-use skep_proto::option::is_scheduled;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
@@ -89,7 +88,7 @@ pub(crate) fn live_users<'a>(
 fn is_scheduled_run(state: &State, task: &Task) -> bool {
     state
         .service(task.service)
-        .is_some_and(|service| is_scheduled(&service.spec))
+        .is_some_and(|service| service.spec.is_scheduled())
 }
 
 /// Stops the tasks on volumes that are about to change nodes. Those of one move stop together, because none runs again

@@ -129,7 +129,7 @@ impl<'a> Subject<'a> {
             !volume.directory && (volume.exclusive || recorded.is_some_and(|it| it.exclusive))
         };
         let of_cluster = self.state.volume_settings().and_then(|it| it.on_loss);
-        match (VolumeLoss::of(&spec.labels), of_cluster) {
+        match (spec.options().on_volume_loss, of_cluster) {
             // A migration on an empty volume would let the update go on.
             _ if self.parent().is_some() => Policy::Wait,
             (Some(VolumeLoss::Empty), _) => Policy::Empty,

@@ -19,7 +19,7 @@ const CHECK_GRACE: Duration = Duration::from_secs(5);
 
 pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     left_data(report, service, slots);
-    if VolumeLoss::of(&service.spec.labels) != Some(VolumeLoss::Empty) {
+    if service.spec.options().on_volume_loss != Some(VolumeLoss::Empty) {
         apart_from_writer(report, service, slots);
     }
 }

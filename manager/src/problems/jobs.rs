@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
 
 use super::kind;
@@ -16,7 +15,7 @@ const MIN_STUCK: Duration = Duration::from_secs(600);
 /// `is_stuck` says that the job has that problem already, for a task that does not start.
 pub(super) fn examine(report: &mut Report<'_>, service: &Service, is_stuck: bool) {
     let state = report.state;
-    if !is_scheduled(&service.spec) {
+    if !service.spec.is_scheduled() {
         return single_run(report, service);
     }
     let Some(job) = state.job(service.id) else {
@@ -105,7 +104,7 @@ fn overlong_run(report: &mut Report<'_>, service: &Service, job: &Job) {
 
 /// Returns one word for a job that has no problem.
 pub(super) fn status(state: &State, service: &Service) -> &'static str {
-    if !is_scheduled(&service.spec) {
+    if !service.spec.is_scheduled() {
         let counts = task_counts(state, service);
         return match (counts.converged, counts.completed) {
             (false, _) => "running",

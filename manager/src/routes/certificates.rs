@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::option::ROUTE;
 use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::unit::duration_text;
@@ -55,7 +54,7 @@ pub(super) fn wanted_with(
             continue;
         };
         // Traefik's labels cannot name a certificate.
-        let is_free = !service.spec.labels.contains_key(ROUTE.label);
+        let is_free = !service.spec.options().routing.has_label;
         let issuer = stored
             .covering(state, host)
             .filter(|_| is_free)

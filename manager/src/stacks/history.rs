@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
-use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
 use skep_proto::spec::{RestartCondition, STACK_LABEL};
 use skep_proto::task::TaskState;
@@ -66,7 +65,7 @@ pub(super) fn versions(state: &State, release: &Release) -> Versions {
 /// Whether a service is a job without a schedule, or has behaved like one.
 pub(crate) fn runs_to_completion(state: &State, service: &Service) -> bool {
     if service.spec.mode.is_job() {
-        return !is_scheduled(&service.spec);
+        return !service.spec.is_scheduled();
     }
     let mut tasks = state
         .tasks_of(service.id)

@@ -10,7 +10,6 @@ use imbl::ordmap::DiffItem;
 use skep_proto::expand::has_templates;
 use skep_proto::ids::{NetworkId, NodeId};
 use skep_proto::node::Node;
-use skep_proto::option::VolumeWriters;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{PortSpec, PublishMode, TaskSpec};
 
@@ -243,7 +242,7 @@ fn same_assignment(old: &Service, new: &Service) -> bool {
     old.spec.name == new.spec.name
         && old.templates == new.templates
         && old.logins == new.logins
-        && VolumeWriters::of(&old.spec.labels) == VolumeWriters::of(&new.spec.labels)
+        && old.spec.options().volume_writers == new.spec.options().volume_writers
 }
 
 /// Returns the requested and allocated ports, or `None` if the service holds none.

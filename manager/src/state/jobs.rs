@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::option::{JobOptions, is_scheduled};
 use skep_proto::service::Service;
 use skep_proto::task::Slot;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -172,7 +171,7 @@ impl State {
             tables.by_next.remove(&(old.next.unwrap_or_default(), id));
             tables.by_computed.remove(&(old.computed, id));
         }
-        let Some(options) = service.and_then(|it| JobOptions::of(&it.spec)) else {
+        let Some(options) = service.and_then(|it| it.spec.scheduled_job()) else {
             return;
         };
         let is_busy =
@@ -201,7 +200,7 @@ impl State {
     ) -> Result<(), ApplyError> {
         let service = self
             .service(id)
-            .filter(|it| it.removed.is_none() && is_scheduled(&it.spec));
+            .filter(|it| it.removed.is_none() && it.spec.is_scheduled());
         let object = format!("scheduled job {id}");
         let Some(service) = service.cloned() else {
             return Err(ApplyError::Missing { object });

@@ -49,19 +49,19 @@ impl State {
             index.moving.remove(&id);
         }
 
-        let new = new.map(|it| PlacementOptions::of(&it.spec.labels));
+        let new = new.map(|service| &service.spec.options().placement);
         for rule in index.options.remove(&id).iter().flat_map(|it| &it.affinity) {
             for set in index.sets_of(rule) {
                 set.remove(&(rule.service.clone(), id));
             }
         }
-        if let Some(new) = new.filter(|it| *it != PlacementOptions::default()) {
+        if let Some(new) = new.filter(|options| **options != PlacementOptions::default()) {
             for rule in &new.affinity {
                 for set in index.sets_of(rule) {
                     set.insert((rule.service.clone(), id));
                 }
             }
-            index.options.insert(id, Arc::new(new));
+            index.options.insert(id, Arc::new(new.clone()));
         }
     }
 

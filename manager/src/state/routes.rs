@@ -136,13 +136,10 @@ pub(crate) struct RouteMemos {
 
 /// The routes in a spec's own label. An invalid label has none.
 pub(crate) fn labelled(spec: &ServiceSpec) -> Vec<Route> {
-    let label = spec
-        .labels
-        .get(ROUTE.label)
-        .filter(|_| spec.can_have_routes());
-    label
-        .and_then(|it| Route::list(it).ok())
-        .unwrap_or_default()
+    if !spec.can_have_routes() {
+        return Vec::new();
+    }
+    spec.options().routing.routes.clone()
 }
 
 /// Whether two specs ask for the same routes, in their own label or in those of Traefik.

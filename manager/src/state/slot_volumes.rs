@@ -1,8 +1,9 @@
 //! The named local volumes that a slot mounts, under the names that its node gives them. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_proto::option::ServiceLabels;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::expand::{self, TemplateContext, TemplateInputs};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
@@ -52,7 +53,7 @@ pub(crate) fn template_labels<'a>(
     service: &'a Service,
     template: u64,
     spec: &TaskSpec,
-) -> &'a BTreeMap<String, String> {
+) -> &'a ServiceLabels {
     let mut before = service.history.iter().rev();
     let before = before.find(|it| template != service.template && it.spec.task == *spec);
     before.map_or(&service.spec.labels, |it| &it.spec.labels)
@@ -79,7 +80,7 @@ impl Subject<'_> {
             hostname: text(|it| &it.description.hostname),
             os: text(|it| &it.description.os),
             arch: text(|it| &it.description.arch),
-            labels: template_labels(self.service, self.template, self.spec).clone(),
+            labels: template_labels(self.service, self.template, self.spec).to_map(),
         };
         let mut container = ContainerSpec::new("");
         container.mounts.push(mount.clone());

@@ -353,7 +353,7 @@ fn a_label_change_affects_nodes_only_through_templates() {
     let web = |env: &str, label: &str, port: u16, version: u64| {
         let mut web = service(WEB, "web", Some(port));
         let mut spec = ServiceSpec::clone(&web.spec);
-        spec.labels = BTreeMap::from([("tier".to_owned(), label.to_owned())]);
+        spec.labels = BTreeMap::from([("tier".to_owned(), label.to_owned())]).into();
         spec.task.container.env = vec![env.to_owned()];
         web.templates = BTreeMap::from([(1, Arc::new(spec.task.clone()))]);
         (web.version, web.spec) = (version, Arc::new(spec));

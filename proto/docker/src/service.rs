@@ -72,7 +72,7 @@ pub fn service_spec(spec: &ServiceSpec) -> Value {
 fn spec(spec: &ServiceSpec) -> model::ServiceSpec {
     model::ServiceSpec {
         name: spec.name.clone(),
-        labels: spec.labels.clone(),
+        labels: spec.labels.to_map(),
         task: template(&spec.task),
         mode: mode(spec.mode),
         update: Some(update(&spec.update)),

@@ -12,7 +12,7 @@ fn entry() -> wire::ServiceEntry {
     container.args = vec!["-g".into(), "daemon off;".into()];
     let spec = ServiceSpec {
         mode: Mode::Replicated { replicas: 3 },
-        labels: BTreeMap::from([("tier".to_owned(), "front".to_owned())]),
+        labels: BTreeMap::from([("tier".to_owned(), "front".to_owned())]).into(),
         ..ServiceSpec::new("web", TaskSpec::new(container))
     };
     let service = wire::Service {

@@ -1,5 +1,6 @@
 //! The options for the backups of a service. Pure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Group, SEPARATOR, Schedule, ServiceOption, schedule};
@@ -126,18 +127,41 @@ fn parse_percent(text: &str) -> Option<u32> {
 /// The options that a whole stack can have.
 pub const STACK_OPTIONS: [ServiceOption; 4] = [BACKUP, TIME_ZONE, BACKUP_KEEP, MAX_PAUSE];
 
-/// The backup options of a service. An invalid value counts as none.
-#[derive(Clone, Copy, Debug)]
-pub struct BackupOptions<'a>(&'a ServiceSpec);
+/// The backup options of a service.
+#[derive(Clone, Debug)]
+pub struct BackupOptions {
+    /// The cron expression.
+    pub schedule: Option<String>,
+    /// The name of the time zone of both schedules; UTC if there is none.
+    pub time_zone: Option<String>,
+    /// `None` if all backups are kept, because the service has neither a schedule nor valid rules.
+    pub retention: Option<Retention>,
+    /// For how long its tasks may be frozen.
+    pub max_pause: Duration,
+    /// The dump that is saved instead of the files.
+    pub dump: Option<Dump>,
+    /// The cron expression for restore drills.
+    pub drill_schedule: Option<String>,
+    /// The shell command that a drill runs instead of the health check.
+    pub drill_command: Option<String>,
+    /// The sources or targets of the bind mounts that are saved.
+    binds: Vec<String>,
+}
 
-impl<'a> BackupOptions<'a> {
+/// The shell commands that save and restore a service's data. Neither counts without the other.
+#[derive(Clone, Debug)]
+pub struct Dump {
+    /// Writes the dump to its output.
+    pub command: String,
+    /// Reads the dump from its input.
+    pub load: String,
+    /// The percentage of a dump that may be missing after its load.
+    pub tolerance: u32,
+}
+
+impl BackupOptions {
     /// Shorter than the timeouts of most clients.
     pub const DEFAULT_MAX_PAUSE: Duration = Duration::from_secs(2);
-
-    /// Reads them from the labels of a spec.
-    pub fn of(spec: &'a ServiceSpec) -> Self {
-        Self(spec)
-    }
 
     /// Parses a limit for the pause.
     ///
@@ -151,83 +175,61 @@ impl<'a> BackupOptions<'a> {
         Ok(limit)
     }
 
-    /// The cron expression.
-    pub fn schedule(self) -> Option<&'a str> {
-        BACKUP.value(&self.0.labels)
-    }
+    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Self {
+        let text = |option: ServiceOption| option.value(labels).map(str::to_owned);
 
-    /// The name of the schedule's time zone; UTC if there is none.
-    pub fn time_zone(self) -> Option<&'a str> {
-        TIME_ZONE.value(&self.0.labels)
-    }
+        let default_keep = BACKUP.value(labels).map(|_| DEFAULT_KEEP);
+        let keep = BACKUP_KEEP.value(labels).or(default_keep);
+        let max_pause = MAX_PAUSE.value(labels);
+        let max_pause = max_pause.and_then(|text| Self::parse_max_pause(text).ok());
+        let tolerance = LOAD_TOLERANCE.value(labels).and_then(parse_percent);
+        let binds = BINDS.value(labels).into_iter();
+        let binds = binds.flat_map(|list| list.split(SEPARATOR));
 
-    /// Returns `None` if all backups are kept, because the service has neither a schedule nor valid rules.
-    pub fn retention(self) -> Option<Retention> {
-        let default = self.schedule().map(|_| DEFAULT_KEEP);
-        BACKUP_KEEP.value(&self.0.labels).or(default)?.parse().ok()
+        Self {
+            schedule: text(BACKUP),
+            time_zone: text(TIME_ZONE),
+            retention: keep.and_then(|rules| rules.parse().ok()),
+            max_pause: max_pause.unwrap_or(Self::DEFAULT_MAX_PAUSE),
+            dump: text(DUMP).zip(text(LOAD)).map(|(command, load)| Dump {
+                command,
+                load,
+                tolerance: tolerance.unwrap_or(0),
+            }),
+            drill_schedule: text(DRILL),
+            drill_command: text(DRILL_COMMAND),
+            binds: binds.map(|path| path.trim().to_owned()).collect(),
+        }
     }
+}
 
-    /// For how long its tasks may be frozen.
-    pub fn max_pause(self) -> Duration {
-        let limit = MAX_PAUSE.value(&self.0.labels);
-        let limit = limit.and_then(|text| Self::parse_max_pause(text).ok());
-        limit.unwrap_or(Self::DEFAULT_MAX_PAUSE)
-    }
-
-    /// The shell command whose output is saved instead of the files. It counts only with a load command.
-    pub fn dump(self) -> Option<&'a str> {
-        self.load().and(DUMP.value(&self.0.labels))
-    }
-
-    /// The shell command that reads a dump.
-    pub fn load(self) -> Option<&'a str> {
-        LOAD.value(&self.0.labels)
-    }
-
-    /// The percentage of a dump that may be missing after its load.
-    pub fn load_tolerance(self) -> u32 {
-        let text = LOAD_TOLERANCE.value(&self.0.labels);
-        text.and_then(parse_percent).unwrap_or(0)
-    }
-
-    /// The cron expression for restore drills.
-    pub fn drill_schedule(self) -> Option<&'a str> {
-        DRILL.value(&self.0.labels)
-    }
-
-    /// The shell command that a drill runs instead of the health check.
-    pub fn drill_command(self) -> Option<&'a str> {
-        DRILL_COMMAND.value(&self.0.labels)
-    }
-
-    fn listed(self) -> impl Iterator<Item = &'a str> {
-        let list = BINDS.value(&self.0.labels).into_iter();
-        list.flat_map(|list| list.split(SEPARATOR)).map(str::trim)
-    }
-
+impl ServiceSpec {
     /// Whether backups have the data of a mount.
-    pub fn includes(self, mount: &Mount) -> bool {
+    pub fn backs_up(&self, mount: &Mount) -> bool {
         match &mount.source {
             _ if mount.read_only => false,
             MountSource::Volume(volume) => {
                 volume.name.is_some() && volume.is_local() && volume.options.is_empty()
             }
-            MountSource::Bind { .. } => self.listed().any(|path| is_bind_at(mount, path)),
+            MountSource::Bind { .. } => {
+                let mut listed = self.options().backup.binds.iter();
+                listed.any(|path| is_bind_at(mount, path))
+            }
             MountSource::Tmpfs { .. } => false,
         }
     }
 
     /// The mounts whose data backups have.
-    pub fn included(self) -> impl Iterator<Item = &'a Mount> {
-        let mounts = self.0.task.container.mounts.iter();
-        mounts.filter(move |mount| self.includes(mount))
+    pub fn backed_up_mounts(&self) -> impl Iterator<Item = &Mount> {
+        let mounts = self.task.container.mounts.iter();
+        mounts.filter(|mount| self.backs_up(mount))
     }
 
     /// Returns a warning that names the writable mounts whose data backups lack, if there are any.
-    pub fn left_out(self) -> Option<String> {
-        let container = &self.0.task.container;
+    pub fn left_out_of_backups(&self) -> Option<String> {
+        let container = &self.task.container;
         let mounts = container.mounts.iter();
-        let mounts = mounts.filter(|mount| !mount.read_only && !self.includes(mount));
+        let mounts = mounts.filter(|mount| !mount.read_only && !self.backs_up(mount));
         let names = mounts.filter_map(|mount| match &mount.source {
             MountSource::Volume(volume) => Some(match &volume.name {
                 Some(name) => format!("volume {name}, which has a driver or options"),
@@ -246,38 +248,45 @@ impl<'a> BackupOptions<'a> {
         });
 
         let names = Vec::from_iter(names);
-        let service = &self.0.name;
+        let service = &self.name;
         (!names.is_empty())
             .then(|| format!("the backups of {service} leave out {}", names.join("; ")))
     }
+}
 
-    /// Returns why one of these options would have no effect.
-    pub(super) fn check(self, option: &ServiceOption) -> Result<(), String> {
-        let mounts = &self.0.task.container.mounts;
-        let is_mounted = |path: &&str| mounts.iter().any(|mount| is_bind_at(mount, path));
-        if option.label == BINDS.label
-            && let Some(path) = self.listed().find(|path| !is_mounted(path))
-        {
-            return Err(format!(
-                "{path:?} is not the source or target of a writable bind mount"
-            ));
-        }
-
-        if [DUMP.label, LOAD_TOLERANCE.label].contains(&option.label) && self.load().is_none() {
-            return Err(format!(
-                "nothing could restore the dump; also set --{} (x-skep.{} in a stack)",
-                LOAD.flag, LOAD.key
-            ));
-        }
-
-        if self.included().next().is_none() {
-            return Err(format!(
-                "the service writes to no named local volume; to back up a bind mount, list it with --{} (x-skep.{} in a stack)",
-                BINDS.flag, BINDS.key
-            ));
-        }
-        Ok(())
+/// Returns why one of these options would have no effect.
+pub(super) fn check(spec: &ServiceSpec, option: &ServiceOption) -> Result<(), String> {
+    let mounts = &spec.task.container.mounts;
+    let is_mounted = |path: &&String| mounts.iter().any(|mount| is_bind_at(mount, path));
+    if option.label == BINDS.label
+        && let Some(path) = spec
+            .options()
+            .backup
+            .binds
+            .iter()
+            .find(|path| !is_mounted(path))
+    {
+        return Err(format!(
+            "{path:?} is not the source or target of a writable bind mount"
+        ));
     }
+
+    if [DUMP.label, LOAD_TOLERANCE.label].contains(&option.label)
+        && LOAD.value(&spec.labels).is_none()
+    {
+        return Err(format!(
+            "nothing could restore the dump; also set --{} (x-skep.{} in a stack)",
+            LOAD.flag, LOAD.key
+        ));
+    }
+
+    if spec.backed_up_mounts().next().is_none() {
+        return Err(format!(
+            "the service writes to no named local volume; to back up a bind mount, list it with --{} (x-skep.{} in a stack)",
+            BINDS.flag, BINDS.key
+        ));
+    }
+    Ok(())
 }
 
 fn is_bind_at(mount: &Mount, listed: &str) -> bool {
@@ -307,10 +316,9 @@ mod tests {
         ];
         spec.task.container.mounts = mounts.map(|text| crate::mount::mount(text).unwrap()).into();
 
-        let options = BackupOptions::of(&spec);
-        let included = Vec::from_iter(options.included().map(|mount| &*mount.target));
+        let included = Vec::from_iter(spec.backed_up_mounts().map(|mount| &*mount.target));
         assert_eq!(included, ["/rows", "/wal"]);
-        let warning = options.left_out().unwrap();
+        let warning = spec.left_out_of_backups().unwrap();
         let named = ["/srv/logs", "volume share", "/cache", "sock", "seed", "wal"];
         assert_eq!(
             named.map(|name| warning.contains(name)),

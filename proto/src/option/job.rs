@@ -1,9 +1,10 @@
 //! The options of a scheduled job. Pure.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Group, Schedule, ServiceOption, schedule};
-use crate::spec::ServiceSpec;
+use crate::spec::{Mode, ServiceSpec};
 use crate::unit;
 
 /// The cron expression that makes a job a scheduled one.
@@ -78,45 +79,59 @@ pub enum Overlap {
     Replace,
 }
 
-/// The options of a scheduled job. An invalid value counts as none.
-#[derive(Clone, Copy, Debug)]
-pub struct JobOptions<'a> {
-    /// The cron expression.
-    pub expression: &'a str,
+/// The options of a scheduled job.
+#[derive(Clone, Debug)]
+pub struct JobOptions {
+    /// The cron expression. It is not checked here, so that a job with an invalid one never runs instead of running at once.
+    pub expression: String,
     /// The name of its time zone; UTC if there is none.
-    pub time_zone: Option<&'a str>,
-    /// See [`Overlap`].
-    pub overlap: Overlap,
+    pub time_zone: Option<String>,
+    overlap: Overlap,
     /// How late a run may start.
     pub deadline: Option<Duration>,
     /// How long a run may take.
     pub max_run_time: Option<Duration>,
 }
 
-impl<'a> JobOptions<'a> {
-    /// Returns `None` unless the service is a scheduled job.
-    pub fn of(spec: &'a ServiceSpec) -> Option<Self> {
-        let value = |option: ServiceOption| option.value(&spec.labels);
+impl JobOptions {
+    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
+        let duration = |option: ServiceOption| limit(option.value(labels)?).ok();
         Some(Self {
-            expression: value(SCHEDULE).filter(|_| spec.mode.is_job())?,
-            time_zone: value(TIME_ZONE),
-            overlap: match value(OVERLAP) {
-                Some("allow") if !spec.mode.is_global() => Overlap::Allow,
+            expression: SCHEDULE.value(labels)?.to_owned(),
+            time_zone: TIME_ZONE.value(labels).map(str::to_owned),
+            overlap: match OVERLAP.value(labels) {
+                Some("allow") => Overlap::Allow,
                 Some("replace") => Overlap::Replace,
                 _ => Overlap::Forbid,
             },
-            deadline: value(DEADLINE).and_then(|it| limit(it).ok()),
-            max_run_time: value(MAX_RUN_TIME).and_then(|it| limit(it).ok()),
+            deadline: duration(DEADLINE),
+            max_run_time: duration(MAX_RUN_TIME),
         })
+    }
+
+    /// What happens when a run is due while another is active. A global job has one task on each node, so its runs cannot overlap.
+    pub fn overlap(&self, mode: Mode) -> Overlap {
+        match self.overlap {
+            Overlap::Allow if mode.is_global() => Overlap::Forbid,
+            overlap => overlap,
+        }
     }
 
     /// The expression with its time zone, as users see it.
     pub fn schedule_text(&self) -> String {
-        format!("{} ({})", self.expression, self.time_zone.unwrap_or("UTC"))
+        let zone = self.time_zone.as_deref().unwrap_or("UTC");
+        format!("{} ({zone})", self.expression)
     }
 }
 
-/// Whether a service is a scheduled job.
-pub fn is_scheduled(spec: &ServiceSpec) -> bool {
-    spec.mode.is_job() && spec.labels.contains_key(SCHEDULE.label)
+impl ServiceSpec {
+    /// Returns its options as a scheduled job, if it is one.
+    pub fn scheduled_job(&self) -> Option<&JobOptions> {
+        self.options().job.as_ref().filter(|_| self.mode.is_job())
+    }
+
+    /// Whether it is a scheduled job.
+    pub fn is_scheduled(&self) -> bool {
+        self.scheduled_job().is_some()
+    }
 }

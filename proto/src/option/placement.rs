@@ -69,13 +69,6 @@ pub(super) const SPARE_IMAGE: ServiceOption = ServiceOption {
     ..PREEMPT
 };
 
-/// Whether a service with these labels has its image kept on a second node.
-pub fn wants_spare_image(labels: &BTreeMap<String, String>) -> bool {
-    labels
-        .get(SPARE_IMAGE.label)
-        .is_none_or(|value| value != "none")
-}
-
 /// Where the tasks of a service run, relative to those of a service.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AffinityRule {
@@ -162,8 +155,7 @@ pub struct PlacementOptions {
 }
 
 impl PlacementOptions {
-    /// Reads them from a service's labels. An invalid value counts as none.
-    pub fn of(labels: &BTreeMap<String, String>) -> Self {
+    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Self {
         let rules = AFFINITY
             .value(labels)
             .and_then(|it| AffinityRule::list(it).ok());

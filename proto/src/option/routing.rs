@@ -81,9 +81,13 @@ fn count(text: &str) -> Result<u64, String> {
     number.ok_or_else(|| format!("expected a number above 0, not {text:?}"))
 }
 
-/// How the tasks behind routes are replaced.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The routes of a service, and how the tasks behind them are replaced.
+#[derive(Clone, Debug)]
 pub struct RoutingOptions {
+    /// Those in its own label, without those in Traefik's labels.
+    pub routes: Vec<Route>,
+    /// It has its own label, even an invalid one. Traefik's labels then do not count.
+    pub has_label: bool,
     /// How long a stop waits for requests.
     pub drain: Duration,
     /// The share of failed requests above which an update fails, in millionths.
@@ -93,10 +97,13 @@ pub struct RoutingOptions {
 }
 
 impl RoutingOptions {
-    /// Reads a service's labels. An invalid value counts as none.
-    pub fn of(labels: &BTreeMap<String, String>) -> Self {
+    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Self {
+        let label = ROUTE.value(labels);
+        let routes = label.and_then(|text| Route::list(text).ok());
         let drain = DRAIN.value(labels).and_then(|it| route::duration(it).ok());
         Self {
+            routes: routes.unwrap_or_default(),
+            has_label: label.is_some(),
             drain: drain.unwrap_or(Duration::from_secs(30)),
             max_error_rate: MAX_ERROR_RATE
                 .value(labels)

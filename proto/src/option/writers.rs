@@ -29,8 +29,7 @@ pub enum VolumeWriters {
 }
 
 impl VolumeWriters {
-    /// Reads it from a service's labels.
-    pub fn of(labels: &BTreeMap<String, String>) -> Option<Self> {
+    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
         match labels.get(VOLUME_WRITERS.label)?.as_str() {
             "one" => Some(Self::One),
             "many" => Some(Self::Many),
@@ -41,6 +40,6 @@ impl VolumeWriters {
     /// Whether a task must be the only writer of its volumes. Managers send such a task with its service's label.
     pub fn is_sole(task: &AssignedTask) -> bool {
         let inputs = task.surroundings.as_ref();
-        inputs.is_some_and(|inputs| Self::of(&inputs.labels) == Some(Self::One))
+        inputs.is_some_and(|inputs| Self::parse(&inputs.labels) == Some(Self::One))
     }
 }

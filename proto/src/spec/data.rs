@@ -11,7 +11,7 @@ impl ServiceSpec {
             || container.written_volumes().next().is_some();
         writes
             && self.mode.replicas() == Some(1)
-            && VolumeWriters::of(&self.labels) != Some(VolumeWriters::Many)
+            && self.options().volume_writers != Some(VolumeWriters::Many)
     }
 
     /// Returns the bind-mounted directories that hold such a task's data. A fenced task is set up to fail over, so its

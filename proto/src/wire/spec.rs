@@ -17,7 +17,7 @@ impl From<&ServiceSpec> for wire::ServiceSpec {
     fn from(spec: &ServiceSpec) -> Self {
         Self {
             name: spec.name.clone(),
-            labels: spec.labels.clone(),
+            labels: spec.labels.to_map(),
             mode: Some(spec.mode.into()),
             autoscale: spec.autoscale.map(Into::into),
             task: Some((&spec.task).into()),
@@ -43,7 +43,7 @@ impl TryFrom<wire::ServiceSpec> for ServiceSpec {
             .map(|mode| enumeration::<wire::EndpointMode, _>(mode, "endpoint"));
         Ok(Self {
             name: from.name,
-            labels: from.labels,
+            labels: from.labels.into(),
             mode: mode.into(),
             autoscale: from.autoscale.map(Into::into),
             task: message(from.task, "task")?,

@@ -12,7 +12,7 @@ use skep_manager::state::{Change, Entry, LogEntry, Operation, RunStatus, State};
 use skep_manager::testing::cron;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Node;
-use skep_proto::option::{AffinityRule, PlacementOptions};
+use skep_proto::option::AffinityRule;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
@@ -126,9 +126,7 @@ pub(crate) fn broken_rule(
         .services()
         .filter(|it| it.removed.is_none())
         .find_map(|owner| {
-            let rules = PlacementOptions::of(&owner.spec.labels)
-                .affinity
-                .into_iter();
+            let rules = owner.spec.options().placement.affinity.into_iter();
             rules.filter(|it| !it.preferred).find(|rule| {
                 if owner.id == task.service {
                     rule.by.as_ref().is_some_and(|it| it.of(node).is_none())

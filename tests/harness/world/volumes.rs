@@ -430,6 +430,11 @@ impl World {
         if !is_confirmed || !self.reaches(number, node) {
             return failure(ErrorKind::Other, "the node cannot be reached");
         }
+        // Without disks there is nothing to inspect, but a task may wait until an outdated copy is renamed.
+        if self.disks.is_none() && matches!(request, VolumeRequest::SetAside { .. }) {
+            return Some(Ok(Output::SetAside(true)));
+        }
+
         let (time, _) = self.time(number);
         let (state, machine) = (self.state(number), self.machines.get(&node)?);
         self.disks.as_mut()?.serve(machine, request, &state, time)

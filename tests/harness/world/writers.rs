@@ -60,7 +60,7 @@ impl Oracle {
         for service in after.services() {
             let history = self.services.entry(service.id).or_insert(ServiceHistory {
                 created: index,
-                writers: VolumeWriters::of(&service.spec.labels),
+                writers: service.spec.options().volume_writers,
                 has_had_one_replica_only: true,
             });
             history.has_had_one_replica_only &= matches!(service.spec.mode.replicas(), Some(0 | 1));

@@ -11,7 +11,6 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use skep_client::{Code, rpc};
 use skep_deploy::stack::apply;
-use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
 use skep_proto::unit::{bytes_text, duration_text};
@@ -199,11 +198,10 @@ async fn services_with_data(client: &Client, stack: &str) -> anyhow::Result<Vec<
     let mut names = Vec::new();
     for entry in entries {
         let service: Service = wire::message(entry.service, "service")?;
-        let options = BackupOptions::of(&service.spec);
-        if options.included().next().is_some() {
+        if service.spec.backed_up_mounts().next().is_some() {
             names.push(service.spec.name.clone());
         } else {
-            show_warnings(options.left_out().as_slice());
+            show_warnings(service.spec.left_out_of_backups().as_slice());
         }
     }
     ensure!(

@@ -123,7 +123,7 @@ impl Watch {
         let verifies = snapshot.outcome.state == OutcomeState::Verifying;
         let verifies = verifies.then_some(snapshot.service.spec.update.monitor);
         // A scheduled job has no tasks until it is due.
-        if !skep_proto::option::is_scheduled(&snapshot.service.spec) {
+        if !snapshot.service.spec.is_scheduled() {
             self.progress
                 .show(count(done), count(wanted), &snapshot.slots, verifies);
         }

@@ -77,7 +77,7 @@ pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
 pub fn existing_service(entry: wire::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
     let service = Service::try_from(entry.service.context("the response has no service")?)?;
     let left = match service.spec.mode.is_job() {
-        true => entry.desired > 0 && !skep_proto::option::is_scheduled(&service.spec),
+        true => entry.desired > 0 && !service.spec.is_scheduled(),
         false => entry.running < entry.desired,
     };
     let there = service.removed.is_none();

@@ -89,7 +89,7 @@ impl Waiter<'_> {
             let why = snapshot
                 .obstacle()
                 .map_or_else(|| snapshot.waiting(), |obstacle| format!(" ({obstacle})"));
-            let line = match skep_proto::option::JobOptions::of(&snapshot.service.spec) {
+            let line = match snapshot.service.spec.scheduled_job() {
                 Some(job) => format!("runs at {}", job.schedule_text()),
                 None => format!("{done} out of {wanted} tasks{why}"),
             };

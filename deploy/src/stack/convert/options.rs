@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use skep_proto::file::FileKind;
-use skep_proto::option::{
-    self, AFFINITY, AffinityRule, BackupOptions, SEPARATOR, ServiceOption, secret_env,
-};
+use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption, secret_env};
 use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
@@ -62,7 +60,7 @@ pub(super) fn inherit(
     own: Option<&Node>,
     spec: &mut ServiceSpec,
 ) -> Result<(), ComposeError> {
-    let has_data = BackupOptions::of(spec).included().next().is_some();
+    let has_data = spec.backed_up_mounts().next().is_some();
     for option in &option::STACK_OPTIONS {
         let value = stack.read(option.key, |text| match text.trim() {
             text if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
@@ -77,7 +75,7 @@ pub(super) fn inherit(
         if has_data {
             spec.labels.insert(option.label.to_owned(), value);
         } else if option.label == option::BACKUP.label
-            && let Some(warning) = BackupOptions::of(spec).left_out()
+            && let Some(warning) = spec.left_out_of_backups()
         {
             // The manager warns only of the services that have a schedule.
             stack.warn(option.key, warning);

@@ -2,21 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::option::ROUTE;
-use skep_proto::route::Route;
 use skep_proto::spec::ServiceSpec;
 
 use super::Step;
 
 /// The host and prefix of each route.
 fn routes(spec: &ServiceSpec) -> BTreeSet<String> {
-    let routes = spec
-        .labels
-        .get(ROUTE.label)
-        .and_then(|label| Route::list(label).ok());
+    let routes = spec.options().routing.routes.iter();
     routes
-        .iter()
-        .flatten()
         .map(|route| format!("{}{}", route.host, route.prefix()))
         .collect()
 }

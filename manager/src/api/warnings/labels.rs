@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::option::{self, JobOptions, secret_env};
+use skep_proto::option::{self, secret_env};
 use skep_proto::spec::{PLATFORM_LABEL, ServiceSpec, profiles};
 use skep_proto::suggest::similar_names;
 
@@ -16,7 +16,7 @@ pub(super) fn warnings(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Vec<Str
     let of_container = profiles::LABELS.to_vec();
 
     let mut warnings = Vec::new();
-    for name in added(&spec.labels, old.map(|old| &old.labels)) {
+    for name in added(&spec.labels, old.map(|old| &*old.labels)) {
         if name != PLATFORM_LABEL && !of_service.contains(&name) {
             let is_misplaced = of_container.contains(&name) || name.starts_with(secret_env::LABEL);
             warnings.push(if is_misplaced {
@@ -67,7 +67,7 @@ fn unknown(kind: &str, name: &str, known: &[&str]) -> String {
 }
 
 fn schedule(spec: &ServiceSpec) -> Option<&str> {
-    Some(JobOptions::of(spec)?.expression)
+    Some(&spec.scheduled_job()?.expression)
 }
 
 /// In crontab, a day has to match both day fields as soon as one starts with `*`. Here, only a plain `*` has that effect.

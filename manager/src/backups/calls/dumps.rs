@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use skep_proto::ids::{RequestId, TaskId};
-use skep_proto::option::BackupOptions;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
@@ -75,8 +74,8 @@ impl BackupCalls {
         let (node, message) = node_restore(&state, id, Phase::Fetching)?;
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
         let commands = state.service_named(&restore.service).and_then(|service| {
-            let options = BackupOptions::of(&service.spec);
-            Some((options.load()?, options.dump()?, options.load_tolerance()))
+            let dump = service.spec.options().backup.dump.as_ref()?;
+Some((&dump.load, &dump.command, dump.tolerance))
         });
         let (command, dump_command, tolerance) =
             commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::constraint::Key;
-use skep_proto::option::{AffinityRule, PlacementOptions};
+use skep_proto::option::AffinityRule;
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
 
 use crate::state::State;
@@ -21,7 +21,7 @@ pub fn check(state: &State, spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Re
 }
 
 fn rules_in(spec: Option<&ServiceSpec>) -> Vec<AffinityRule> {
-    spec.map(|it| PlacementOptions::of(&it.labels).affinity)
+    spec.map(|spec| spec.options().placement.affinity.clone())
         .unwrap_or_default()
 }
 

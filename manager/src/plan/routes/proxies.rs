@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
-use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::rollout::{Outcome, OutcomeState};
 use skep_proto::route::{Route, TRAEFIK_ENABLE};
 use skep_proto::spec::ServiceSpec;
@@ -109,7 +108,7 @@ pub(crate) fn proxy_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
 pub(crate) fn is_routed(state: &State, task: &Task) -> bool {
     let has_routes = |spec: &ServiceSpec| {
         let settings = state.route_settings();
-        spec.labels.contains_key(ROUTE.label)
+        spec.options().routing.has_label
             || settings.reads_traefik()
                 && (spec.labels.contains_key(TRAEFIK_ENABLE)
                     || traefik::is_enabled(settings, &spec.labels))
@@ -142,7 +141,7 @@ impl ProxyReports {
         let service = state
             .service(task.service)
             .filter(|_| self.uses(state, task, removed))?;
-        let mut drain = RoutingOptions::of(&service.spec.labels).drain;
+        let mut drain = service.spec.options().routing.drain;
 
         // The task's successor may be waiting for it to stop, and with it all new requests.
         let mut reports = self.nodes.values();

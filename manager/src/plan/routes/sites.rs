@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
@@ -484,7 +483,7 @@ fn compare<'a>(
     old: Option<&'a ServiceSpec>,
 ) -> Option<(Sites<'a>, Sites<'a>)> {
     let settings = state.route_settings();
-    let has_own = |spec: &ServiceSpec| spec.labels.contains_key(ROUTE.label);
+    let has_own = |spec: &ServiceSpec| spec.options().routing.has_label;
     let is_read = |spec: &ServiceSpec| {
         settings.reads_traefik() && traefik::is_enabled(settings, &spec.labels)
     };

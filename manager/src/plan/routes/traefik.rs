@@ -14,7 +14,6 @@ mod unserved;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_proto::option::ROUTE;
 use skep_proto::route::{Route, TRAEFIK_ENABLE};
 use skep_proto::spec::ServiceSpec;
 
@@ -231,7 +230,7 @@ impl<'a> Reader<'a> {
     pub fn read(&self, spec: &ServiceSpec) -> Reading {
         if !self.settings.reads_traefik()
             || !is_enabled(self.settings, &spec.labels)
-            || spec.labels.contains_key(ROUTE.label)
+            || spec.options().routing.has_label
         {
             return Reading::default();
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::option::RoutingOptions;
 use skep_proto::service::{Revision, Service, Update};
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -100,11 +99,7 @@ fn is_sampled(state: &State, service: &Service, task: &Task) -> bool {
     let Some(update) = service.updating() else {
         return false;
     };
-    let has_max_rate = || {
-        RoutingOptions::of(&service.spec.labels)
-            .max_error_rate
-            .is_some()
-    };
+    let has_max_rate = || service.spec.options().routing.max_error_rate.is_some();
     is_new_backend(state, service, task)
         && (update.replacing.contains(&task.slot)
             || has_max_rate()
@@ -285,9 +280,7 @@ impl ProxyReports {
         if suspect < MIN_UNANSWERED
             || suspect <= sum.served()
             || !is_new_backend(state, service, task)
-            || RoutingOptions::of(&service.spec.labels)
-                .max_error_rate
-                .is_some()
+            || service.spec.options().routing.max_error_rate.is_some()
         {
             return None;
         }
@@ -373,7 +366,7 @@ impl ProxyReports {
         task: TaskId,
         open_for: Duration,
     ) -> bool {
-        let max_rate = RoutingOptions::of(&service.spec.labels).max_error_rate;
+        let max_rate = service.spec.options().routing.max_error_rate;
         let Some((update, max_rate)) = service.updating().zip(max_rate) else {
             return false;
         };
@@ -413,7 +406,7 @@ impl ProxyReports {
 
     /// Why the requests of its new tasks fail the update of a service.
     pub(crate) fn too_many_errors(&self, state: &State, service: &Service) -> Option<String> {
-        let options = RoutingOptions::of(&service.spec.labels);
+        let options = &service.spec.options().routing;
         let max = options.max_error_rate?;
         let sum = self.sum(sampled_tasks(state, service));
         let (requests, errors) = (sum.requests, sum.errors);

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use skep_proto::file::{File, FileId};
 use skep_proto::image::ImageRef;
-use skep_proto::option::RoutingOptions;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
@@ -66,7 +65,7 @@ pub(super) fn has_failed_rate(state: &State, service: &Service) -> bool {
 }
 
 fn has_max_rate(spec: &ServiceSpec) -> bool {
-    RoutingOptions::of(&spec.labels).max_error_rate.is_some()
+    spec.options().routing.max_error_rate.is_some()
 }
 
 /// Returns the secrets and configs that the last change of the tasks has rotated.

@@ -192,7 +192,7 @@ pub(super) fn undone(
     let before = before.map_or(now.mode, |it| it.spec.mode);
     let mut spec = ServiceSpec {
         name: now.name.clone(),
-        labels: merged_labels(&now.labels, &to.labels, &from.labels),
+        labels: merged_labels(&now.labels, &to.labels, &from.labels).into(),
         mode: merged(&now.mode, &to.mode, &before),
         autoscale: merged(&now.autoscale, &to.autoscale, &from.autoscale),
         task: merged(&now.task, &to.task, &from.task),

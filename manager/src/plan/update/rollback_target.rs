@@ -15,7 +15,7 @@ use crate::state::{STEADY_AFTER, State};
 
 /// Whether the task spec in force has run successfully, at the time of `state`.
 pub(super) fn served(state: &State, service: &Service) -> bool {
-    if skep_proto::option::is_scheduled(&service.spec) {
+    if service.spec.is_scheduled() {
         // A run that is active says nothing about the spec yet.
         return true;
     }

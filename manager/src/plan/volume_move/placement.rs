@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
-use skep_proto::option::is_scheduled;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task};
@@ -231,7 +230,7 @@ pub(crate) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
         let mut names = slot_volumes::written_names(&service.spec.task);
         let mounts = names.any(|it| it.contains("{{") || lists(node, it));
         let replicas = match service.spec.mode {
-            Mode::ReplicatedJob { total, .. } if is_scheduled(&service.spec) => Some(total),
+            Mode::ReplicatedJob { total, .. } if service.spec.is_scheduled() => Some(total),
             mode => mode.replicas(),
         };
         let Some(replicas) = replicas.filter(|_| mounts) else {

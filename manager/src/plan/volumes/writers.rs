@@ -17,7 +17,7 @@ use crate::state::{State, VolumeUser};
 
 /// Whether a service has `--volume-writers one`.
 pub(crate) fn is_sole(service: &Service) -> bool {
-    VolumeWriters::of(&service.spec.labels) == Some(VolumeWriters::One)
+    service.spec.options().volume_writers == Some(VolumeWriters::One)
 }
 
 /// Whether no other slot of the service uses a volume name or a path. Replicas that share one do so on purpose.
@@ -38,7 +38,7 @@ pub(in crate::plan) fn forbids_overlap<'a>(state: &State, service: &'a Service) 
             .next()
             .map(|(name, _)| name);
     }
-    if VolumeWriters::of(&spec.labels).is_some() || state.keeps_update_order(service.id) {
+    if spec.options().volume_writers.is_some() || state.keeps_update_order(service.id) {
         return None;
     }
     let mut names = spec.task.container.local_volumes().map(|(name, _)| name);
@@ -49,7 +49,7 @@ pub(in crate::plan) fn forbids_overlap<'a>(state: &State, service: &'a Service) 
 pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> {
     let spec = &*service.spec;
     let starts_first = [spec.update.order, spec.rollback.order].contains(&UpdateOrder::StartFirst);
-    if !starts_first || VolumeWriters::of(&spec.labels) == Some(VolumeWriters::Many) {
+    if !starts_first || spec.options().volume_writers == Some(VolumeWriters::Many) {
         return None;
     }
 

@@ -53,7 +53,7 @@ impl Bearer<'_> {
         let has_ended = old.spec.task.restart.condition != RestartCondition::Any
             && tasks().all(|task| task.status.state != TaskState::Running);
         let may_be_migration = old.spec.labels.contains_key(skep_proto::spec::STACK_LABEL)
-            && !skep_proto::option::is_scheduled(&old.spec)
+            && !old.spec.is_scheduled()
             && (old.spec.mode.is_job() || has_ended);
         if self.bounds.images.is_empty()
             || !may_be_migration

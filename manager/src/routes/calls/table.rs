@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
-use skep_proto::option::{ROUTE, RoutingOptions};
 use skep_proto::route::{DEFAULT_CERTIFICATE, Route};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
@@ -57,7 +56,7 @@ impl Table {
                         .or_insert_with(|| Tasks::of(state, service));
                     Some(tasks.on_port(*port))
                 });
-            let is_router = !service.spec.labels.contains_key(ROUTE.label);
+            let is_router = !service.spec.options().routing.has_label;
             let mut text = route.to_string();
             // An outdated proxy takes an exact path for a prefix, and might prefer another route of the host. With an option that
             // it does not know, it serves none of them.
@@ -155,7 +154,7 @@ struct Tasks {
 
 impl Tasks {
     fn of(state: &State, service: &Service) -> Self {
-        let options = RoutingOptions::of(&service.spec.labels);
+        let options = &service.spec.options().routing;
         let sampled = routes::sampled_tasks(state, service);
         Self {
             backends: Backends::of(state, service),

@@ -96,7 +96,7 @@ fn read(
     let blank = || ServiceSpec::new("", TaskSpec::new(ContainerSpec::new("")));
     let mut spec = source.current.cloned().unwrap_or_else(blank);
     spec.name = given(it.name).unwrap_or(spec.name);
-    spec.labels = it.labels;
+    spec.labels = it.labels.into();
     spec.mode = mode(it.mode)?;
     let (own, legacy) = (&it.task.networks, &it.networks.unwrap_or_default());
     let is_legacy = own.is_empty() && !legacy.is_empty();

@@ -316,7 +316,7 @@ impl Generator {
     pub(super) fn service_spec(&mut self) -> ServiceSpec {
         ServiceSpec {
             name: self.text(),
-            labels: self.map(),
+            labels: self.map().into(),
             mode: self.mode(),
             autoscale: self.option(|draw| crate::spec::Autoscale {
                 min: draw.0.random(),

@@ -7,7 +7,6 @@ use skep_deploy::query;
 use skep_deploy::rollout::{result_of_error, worst};
 use skep_proto::file::FileId;
 use skep_proto::file::uses;
-use skep_proto::option::is_scheduled;
 use skep_proto::rollout::Request;
 use skep_proto::service::{PreUpdateJob, Revision, Service};
 use skep_proto::wire;
@@ -69,7 +68,7 @@ fn rolls_out(service: &Service, file: FileId, content: u64) -> bool {
         let newest = [service.revision.saturating_sub(1), service.revision];
         let has = newest.map(|number| service.kept(number).map(has_content));
         return service.spec.mode.is_job()
-            && !is_scheduled(&service.spec)
+            && !service.spec.is_scheduled()
             && has == [Some(false), Some(true)];
     };
     let revisions = [update.from, update.to].map(|number| service.kept(number));

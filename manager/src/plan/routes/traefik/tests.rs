@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a panic fails the test")]
 
+use skep_proto::option::ROUTE;
 use std::sync::Arc;
 
 use skep_proto::spec::{ContainerSpec, TaskSpec};
@@ -473,7 +474,7 @@ fn labels_are_read_again_only_after_a_change_that_concerns_them() {
         (edge("middlewares.m.chain.middlewares=lan"), false),
         (
             ServiceSpec {
-                labels: Labels::new(),
+                labels: Labels::new().into(),
                 ..edge("")
             },
             false,

@@ -14,7 +14,7 @@ fn the_stack_image_label_changes_with_the_image() {
     let labelled = |image: &str, label: &str| {
         let mut spec = spec("web", image);
         let label = ("com.docker.stack.image".to_owned(), label.to_owned());
-        spec.labels = BTreeMap::from([label]);
+        spec.labels = BTreeMap::from([label]).into();
         spec
     };
     let old = labelled("r.io/web:2", "r.io/web:2");
