@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use skep_proto::file::{File, FileKind};
 use skep_proto::glob;
 use skep_proto::network::Predefined;
-use skep_proto::option::{secret_env};
+use skep_proto::option::secret_env;
 use skep_proto::spec::{
     CgroupOptions, ContainerSpec, IpcMode, Mount, MountSource, Namespaces, NetworkUse, PidMode,
     Privileges, Propagation, STACK_LABEL, Seccomp, ServiceSpec, TaskSpec, UsernsMode, VolumeUse,
@@ -119,7 +119,8 @@ impl Survey<'_> {
         }
         for rule in &labels.options().placement.affinity {
             if !self.access.owns_name(&rule.service) {
-                self.found.insert(Reach::new(Kind::Service, rule.service.clone()));
+                self.found
+                    .insert(Reach::new(Kind::Service, rule.service.clone()));
             }
         }
     }

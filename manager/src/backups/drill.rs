@@ -197,6 +197,12 @@ fn harmless(state: &State, node: &Node, mount: &Mount, source: Option<String>) -
 /// Returns a check that is repeated until it succeeds or the time is over. Without a test, the image's applies.
 fn health_check(own: Option<HealthCheck>, restore: &Restore, is_loader: bool) -> HealthCheck {
     let mut check = own.unwrap_or_default();
+    // A drill tests the data in a task of its own, which comes after those of a load.
+    let tests_data = !is_loader || !restore.is_drill && restore.dump != Some(DumpStage::Preparing);
+    if tests_data && !restore.command.is_empty() {
+        check.test = Some(HealthTest::Command(restore.command.clone()));
+        check.timeout = Some(restore.start_timeout);
+    }
     if is_loader {
         // A database may be too busy for its check while it loads.
         return HealthCheck {
@@ -205,10 +211,6 @@ fn health_check(own: Option<HealthCheck>, restore: &Restore, is_loader: bool) ->
             retries: Some(u16::MAX.into()),
             ..check
         };
-    }
-    if !restore.command.is_empty() {
-        check.test = Some(HealthTest::Command(restore.command.clone()));
-        check.timeout = Some(restore.start_timeout);
     }
     HealthCheck {
         interval: Some(CHECK_INTERVAL),

@@ -224,8 +224,12 @@ impl RecordEdit<'_> {
     fn follow_drill_schedule(&mut self, decisions: &mut Decisions) {
         let service = self.state.service_named(self.service);
         let options = service.map(|service| &service.spec.options().backup);
-        let schedule =
-            options.and_then(|options| Some((options.drill_schedule.as_deref()?, options.time_zone.as_deref())));
+        let schedule = options.and_then(|options| {
+            Some((
+                options.drill_schedule.as_deref()?,
+                options.time_zone.as_deref(),
+            ))
+        });
         let Some((timer, due)) = advance(
             &self.record.drills.timer,
             schedule,

@@ -155,7 +155,7 @@ pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
 /// Returns the warnings about the backups of a service.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let spec = &service.spec;
-let name = &spec.name;
+    let name = &spec.name;
     let mut warnings = Vec::from_iter(spec.left_out_of_backups());
     if state.backup_settings().is_none() {
         warnings.push(format!(

@@ -85,13 +85,13 @@ pub(crate) fn plan(
     }
 
     check_alone(state, &restore)?;
+    if (restore.is_drill || snapshot.is_dump)
+        && restore.command.is_empty()
+        && let Some(command) = options.drill_command.as_deref()
+    {
+        restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
+    }
     if restore.is_drill {
-        if let Some(command) = options
-            .drill_command.as_deref()
-            .filter(|_| restore.command.is_empty())
-        {
-            restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
-        }
         check_drill(service, &restore, node)?;
         check_updated(state, service, &restore.slots())?;
     } else {

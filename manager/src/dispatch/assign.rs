@@ -175,7 +175,7 @@ fn template_inputs(
         hostname: node.description.hostname.clone(),
         os: node.description.os.clone(),
         arch: node.description.arch.clone(),
-        labels.to_map(),
+        labels: labels.to_map(),
     }))
 }
 

@@ -22,8 +22,8 @@ pub(crate) fn for_failover(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
     let mut found = cluster_only(state);
     for service in state.services().filter(|service| service.removed.is_none()) {
         let container = &service.spec.task.container;
-        let fails_over = service.spec.mode.replicas() > Some(0)
-            && service.spec.options().has_spare_image;
+        let fails_over =
+            service.spec.mode.replicas() > Some(0) && service.spec.options().has_spare_image;
         if let Some(digest) = container
             .image
             .digest

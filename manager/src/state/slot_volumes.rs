@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::option::ServiceLabels;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::expand::{self, TemplateContext, TemplateInputs};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::Node;
+use skep_proto::option::ServiceLabels;
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, Mode, Mount, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};

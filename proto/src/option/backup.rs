@@ -92,7 +92,7 @@ pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
             .map(drop)
             .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
     },
-    help: "How much of a dump may be missing after its load, such as expired keys [default: 0]",
+    help: "How much of a dump may be missing after its load [default: 10, or 99 with a command that tests the data]",
     ..DUMP
 };
 
@@ -108,7 +108,7 @@ pub(super) const DRILL_COMMAND: ServiceOption = ServiceOption {
     label: "skep.backup-drill-command",
     flag: "backup-drill-command",
     key: "backup_drill_command",
-    help: "Shell command that tests the data in a restore drill [default: the health check]",
+    help: "Shell command that tests the data in a restore drill, and after the load of a dump [default: the health check]",
     ..DUMP
 };
 
@@ -156,7 +156,7 @@ pub struct Dump {
     /// Reads the dump from its input.
     pub load: String,
     /// The percentage of a dump that may be missing after its load.
-    pub tolerance: u32,
+    pub tolerance: Option<u32>,
 }
 
 impl BackupOptions {
@@ -194,7 +194,7 @@ impl BackupOptions {
             dump: text(DUMP).zip(text(LOAD)).map(|(command, load)| Dump {
                 command,
                 load,
-                tolerance: tolerance.unwrap_or(0),
+                tolerance,
             }),
             drill_schedule: text(DRILL),
             drill_command: text(DRILL_COMMAND),

@@ -98,7 +98,7 @@ impl ServiceRow {
                 .iter()
                 .map(|it| service_port(&service, it))
                 .collect(),
-            labels: service.spec.labels.clone(),
+            labels: service.spec.labels.to_map(),
             status: String::new(),
         })
     }

@@ -18,6 +18,12 @@ use crate::state::backups::{DumpStage, Part, Phase};
 /// The first call repeats a failing load command only for this long, so that the user sees why the second one waits.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The percentage by which the dump after a load may be smaller. Dumps of the same data differ by a few percent: a load
+/// gives PostgreSQL's objects other IDs, and another order compresses differently.
+const UNCHECKED_TOLERANCE: u32 = 10;
+/// The user's check judges the data. The size only shows whether the service has kept anything.
+const CHECKED_TOLERANCE: u32 = 99;
+
 /// Returns `None` if the files of the part are saved.
 pub(crate) fn command(
     state: &State,
@@ -75,7 +81,7 @@ impl BackupCalls {
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
         let commands = state.service_named(&restore.service).and_then(|service| {
             let dump = service.spec.options().backup.dump.as_ref()?;
-Some((&dump.load, &dump.command, dump.tolerance))
+            Some((&dump.load, &dump.command, dump.tolerance))
         });
         let (command, dump_command, tolerance) =
             commands.ok_or_else(|| Status::failed_precondition(switch::NO_LOAD_COMMAND))?;
@@ -99,7 +105,11 @@ Some((&dump.load, &dump.command, dump.tolerance))
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
-            tolerance,
+            tolerance: tolerance.unwrap_or(if restore.command.is_empty() {
+                UNCHECKED_TOLERANCE
+            } else {
+                CHECKED_TOLERANCE
+            }),
         };
         drop(state);
 
@@ -107,7 +117,11 @@ Some((&dump.load, &dump.command, dump.tolerance))
             Err(status) if is_retry && status.code() == Code::Aborted => {
                 Err(Status::failed_precondition(status.message()))
             }
-            loaded => Ok(BackupOutput::Loaded(loaded?.get_ref().missing_bytes)),
+            loaded => {
+                // A smaller dump means missing data only to a user who has asked for that comparison.
+                let missing_bytes = loaded?.get_ref().missing_bytes;
+                Ok(BackupOutput::Loaded(tolerance.map_or(0, |_| missing_bytes)))
+            }
         }
     }
 }

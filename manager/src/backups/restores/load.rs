@@ -57,7 +57,7 @@ impl Step<'_> {
         }
 
         let reason = if stage.verifies() {
-            "a task on the loaded data did not become healthy in time"
+            "a task on the loaded data did not pass its check in time"
         } else {
             "a task on empty volumes did not become healthy in time, so the dump was not loaded"
         };

@@ -91,6 +91,43 @@ fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() 
 }
 
 #[test]
+fn the_users_check_runs_on_the_loaded_data_of_a_restore() {
+    let mut world = new_world();
+    world.update("app", |spec| {
+        for name in ["load", "dump", "drill-command"] {
+            spec.labels
+                .insert(format!("skep.backup-{name}"), name.to_owned());
+        }
+    });
+    let dump = Snapshot {
+        is_dump: true,
+        ..snapshot("dump", 0)
+    };
+    fetch(&mut world, &dump);
+
+    let command = ["/bin/sh", "-c", "drill-command"].map(str::to_owned);
+    let check = skep_proto::spec::HealthTest::Command(command.into());
+    for (stage, expected) in [
+        (DumpStage::Loading, None),
+        (DumpStage::Verifying, Some(check)),
+    ] {
+        world.run(10);
+        let loader = drill::loader_id(RESTORE, stage);
+        let container = &world.state.service(loader).unwrap().spec.task.container;
+        assert_eq!(container.health.as_ref().unwrap().test, expected);
+
+        let task = world.state.tasks_of(loader).next().unwrap().id;
+        end(
+            &mut world,
+            BackupCall::Load(RESTORE, task),
+            Ok(BackupOutput::Loaded(0)),
+        );
+        world.run(10);
+        fetched(&mut world);
+    }
+}
+
+#[test]
 fn a_reader_below_a_restored_bind_mount_is_replaced_and_a_writer_is_refused() {
     for reads_only in [true, false] {
         let mut world = new_world();

@@ -38,7 +38,8 @@ fn move_off_first(world: &World) -> Result<TaskMove, NoMove> {
 #[test]
 fn the_only_task_moves_without_a_gap() {
     let binpack = |spec: &mut ServiceSpec| {
-        spec.labels.extend([("skep.placement-strategy".to_owned(), "binpack".to_owned())]);
+        spec.labels
+            .extend([("skep.placement-strategy".to_owned(), "binpack".to_owned())]);
     };
     let edits: [fn(&mut ServiceSpec); 2] = [|_| {}, binpack];
     for edit in edits {

@@ -18,7 +18,7 @@ fn spec() -> ServiceSpec {
     task.container.env = vec!["A=1".into(), "B=2".into()];
     task.constraints = vec!["node.role==worker".parse().unwrap()];
     let mut spec = ServiceSpec::new("web", task);
-    spec.labels = [("x".to_owned(), "y".to_owned())].into();
+    spec.labels.extend([("x".to_owned(), "y".to_owned())]);
     spec.ports = crate::args::read::ports("8080:80").unwrap();
     spec
 }

@@ -65,7 +65,7 @@ pub(super) fn build_spec(
 ) -> anyhow::Result<ServiceSpec> {
     let name = args.name.clone().unwrap_or_else(random_name);
     let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new(args.image())));
-    spec.labels = labels(&args.label)?;
+    spec.labels = labels(&args.label)?.into();
     args.options.labels.apply(&mut spec.labels);
     spec.ports = args.publish.concat();
     spec.mode = args.placement.mode()?;
