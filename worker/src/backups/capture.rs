@@ -25,7 +25,7 @@ use super::{
     BackupError, Backups, check_space, create_private, metadata, origin, remove, snapshot,
 };
 use crate::agent::drill::ThawGuard;
-use crate::volumes::transfer::mirror::{self, Interrupt, Mirror};
+use crate::volumes::transfer::mirror::{self, Interrupt, Mirror, Writers};
 
 /// From one look whether the containers have stopped running to the next.
 const FREEZE_POLL: Duration = Duration::from_micros(500);
@@ -36,6 +36,8 @@ const MAX_BACKLOG: usize = 64;
 const MAX_PASSES: usize = 4;
 /// Each one delays the service's requests.
 const MAX_FREEZES: usize = 3;
+/// A freeze that meets a new lease of the service ends at once, so more of those are tried.
+const MAX_LEASED_FREEZES: usize = 10;
 /// The containers run for as long as they were frozen, up to this time, before the next attempt.
 const MAX_RECOVERY: Duration = Duration::from_secs(5);
 
@@ -155,10 +157,7 @@ impl Staging {
             self.mirror(source).track(&source.path);
         }
         let pause = self.copy(backups, &sources, capture);
-        for mirror in self.mirrors.values_mut() {
-            mirror.stop_tracking();
-            mirror.release();
-        }
+        self.mirrors.values_mut().for_each(Mirror::finish);
         let pause = pause?;
 
         // Entries that vanish are skipped, so the copy of a removed volume would look complete.
@@ -185,6 +184,7 @@ impl Staging {
             Ok(())
         };
         let mut freezes = 0;
+        let mut leased_freezes = 0;
         loop {
             // After a long pass, much has changed again.
             for pass in 0..MAX_PASSES {
@@ -196,15 +196,24 @@ impl Staging {
             }
 
             let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
-            freezes += 1;
             let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
-            let copied = freeze.wait().and_then(|()| self.update(sources, &in_time));
+            let copied = freeze
+                .wait()
+                .and_then(|()| self.update(sources, Writers::Frozen, &in_time));
             let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
             let pause = freeze.end();
 
             match copied {
                 Ok(()) => return Ok(pause),
-                Err(error) if error.kind() == io::ErrorKind::TimedOut => {}
+                Err(error) if error.kind() == io::ErrorKind::TimedOut => freezes += 1,
+                // Only a service that runs can give its lease up.
+                Err(error)
+                    if error.kind() == io::ErrorKind::WouldBlock
+                        && leased_freezes < MAX_LEASED_FREEZES =>
+                {
+                    leased_freezes += 1;
+                    continue;
+                }
                 Err(error) => return Err(self.failure(sources, &error)),
             }
 
@@ -227,7 +236,7 @@ impl Staging {
         interrupt: &Interrupt<'_>,
     ) -> Result<Duration, BackupError> {
         let started = Instant::now();
-        let copied = self.update(sources, interrupt);
+        let copied = self.update(sources, Writers::Running, interrupt);
         self.mirrors.values_mut().for_each(Mirror::release);
         copied.map_err(|error| self.failure(sources, &error))?;
         Ok(started.elapsed())
@@ -267,7 +276,12 @@ impl Staging {
         Ok(())
     }
 
-    fn update(&mut self, sources: &[Source], interrupt: &Interrupt<'_>) -> io::Result<()> {
+    fn update(
+        &mut self,
+        sources: &[Source],
+        writers: Writers,
+        interrupt: &Interrupt<'_>,
+    ) -> io::Result<()> {
         for source in sources {
             let copy = source.copy();
             let (directory, name) = copy
@@ -284,7 +298,7 @@ impl Staging {
                     .for_each(Mirror::follow_changes);
                 interrupt()
             };
-            let updated = mirror.update(&source.path, directory, name, &step);
+            let updated = mirror.update(&source.path, directory, name, writers, &step);
             *self.mirror(source) = mirror;
             updated.map_err(|error| skep_fs::error_at(Path::new(&source.name), &error))?;
         }

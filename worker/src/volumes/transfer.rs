@@ -17,6 +17,7 @@ pub(crate) mod hashes;
 mod lease;
 pub(crate) mod mirror;
 mod old_copy;
+mod open_files;
 pub(crate) mod read;
 mod restore;
 #[cfg(test)]

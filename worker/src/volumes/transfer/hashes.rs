@@ -11,17 +11,15 @@ use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
-use rustix::time::{ClockId, clock_gettime};
+use rustix::time::{ClockId, Timespec, clock_gettime};
 
-use super::lease;
+use super::open_files::OpenFiles;
 
 /// The statfs(2) types that set the change time at the first write to a new mapping: ext2 to ext4, XFS, Btrfs and F2FS.
 /// tmpfs does not, and the times of a share may come from a cache.
 const SUPPORTED_TYPES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
 /// The longest tick of the clock for file times, at 100 Hz.
 const TICK: Duration = Duration::from_millis(10);
-/// To read a larger file again takes longer than to wait for the next tick.
-const LARGE_FILE: u64 = 4 << 20;
 
 pub(super) fn hash(bytes: &[u8]) -> u128 {
     shorten(&aws_lc_rs::digest::digest(&SHA256, bytes))
@@ -74,15 +72,32 @@ pub(super) fn is_supported(file: &File) -> bool {
     })
 }
 
+/// The kernel sets file times from this clock.
+fn file_clock() -> Timespec {
+    clock_gettime(ClockId::RealtimeCoarse)
+}
+
+/// Waits until all changes so far are in the past for the clock of file times, and returns its time.
+pub(super) fn next_tick() -> Timespec {
+    let now = clock_gettime(ClockId::Realtime);
+    let started = Instant::now();
+    while file_clock() <= now && started.elapsed() < 3 * TICK {
+        std::thread::park_timeout(TICK / 10);
+    }
+    file_clock()
+}
+
 /// Whether a change from now on gets another change time than the one in `about`.
 pub(super) fn is_settled(about: &Metadata) -> bool {
-    // The kernel sets file times from this clock.
-    let now = clock_gettime(ClockId::RealtimeCoarse);
+    has_changed_before(about, file_clock())
+}
+
+pub(super) fn has_changed_before(about: &Metadata, time: Timespec) -> bool {
     if about.ctime_nsec() == 0 {
         // The file system may store only seconds.
-        return now.tv_sec > about.ctime();
+        return time.tv_sec > about.ctime();
     }
-    (now.tv_sec, now.tv_nsec) > (about.ctime(), about.ctime_nsec())
+    (time.tv_sec, time.tv_nsec) > (about.ctime(), about.ctime_nsec())
 }
 
 /// Computes the hash of one file while it is read.
@@ -94,14 +109,8 @@ pub(super) struct FileHasher {
 
 impl FileHasher {
     /// Must be called before the first read of `file`. `about` is its metadata from before this call.
-    pub(super) fn start(file: &File, about: &Metadata) -> Self {
-        let started = Instant::now();
-        while about.len() >= LARGE_FILE && !is_settled(about) && started.elapsed() < 2 * TICK {
-            std::thread::park_timeout(TICK / 10);
-        }
-
-        // The clock comes first: a writer that opens the file after the lease must get a later time.
-        let is_stable = is_settled(about) && is_supported(file) && lease::has_no_writer(file);
+    pub(super) fn start(file: &File, about: &Metadata, open_files: &mut OpenFiles) -> Self {
+        let is_stable = is_supported(file) && open_files.is_idle(about);
         Self {
             stamp: is_stable.then(|| Stamp::of(about)),
             context: Context::new(&SHA256),

@@ -23,7 +23,9 @@ use skep_fs::tree;
 use skep_fs::walk::{Node, Visit, by_descriptor};
 
 use super::hashes::{self, Stamp};
-use super::{is_copied, lease};
+use super::is_copied;
+use super::lease::{self, BrokenLeases};
+use super::open_files::OpenFiles;
 use tracker::{Changes, Tracker};
 
 /// Files are compared in blocks of this size, which fit into a processor's cache.
@@ -33,6 +35,14 @@ const MAX_REPLACED: usize = 256;
 
 /// Ends a pass with an error when it must not go on.
 pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
+
+/// The state of the containers that write to the source during a pass.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Writers {
+    Running,
+    /// The pass gathers no proofs, which would take time. It fails with [`io::ErrorKind::WouldBlock`] at a lease.
+    Frozen,
+}
 
 /// What is known about one copy. Without that knowledge, a pass compares or clones every file.
 #[derive(Debug, Default)]
@@ -44,6 +54,7 @@ pub(crate) struct Mirror {
     /// Whether the copy can share extents with the source.
     pub(crate) clones: bool,
     tracker: Option<Tracker>,
+    broken_leases: BrokenLeases,
 }
 
 /// Whether a file in `directory` can be a reflink of one in `source`.
@@ -76,8 +87,11 @@ impl Mirror {
     });
     }
 
-    pub(crate) fn stop_tracking(&mut self) {
+    /// Frees what only the passes of one capture need.
+    pub(crate) fn finish(&mut self) {
         self.tracker = None;
+        self.broken_leases = BrokenLeases::default();
+        self.release();
     }
 
     /// Keeps events from being lost during the pass of another mirror.
@@ -98,6 +112,7 @@ impl Mirror {
         source: &Path,
         directory: &Path,
         name: &OsStr,
+        writers: Writers,
         interrupt: &Interrupt<'_>,
     ) -> io::Result<()> {
         let top = open_tree(source)?;
@@ -111,6 +126,8 @@ impl Mirror {
             selected,
             levels: vec![holder],
             buffers: [vec![0; BLOCK], vec![0; BLOCK]],
+            writers,
+            open_files: OpenFiles::default(),
             interrupt,
         };
         let result = super::visit(top, &mut |node, visit| pass.visit(node, visit));
@@ -183,6 +200,9 @@ struct Pass<'a> {
     /// What to visit below the top; `None` for all.
     selected: Option<&'a Changes>,
     buffers: [Vec<u8>; 2],
+    writers: Writers,
+    /// Its scan comes after the tracker's changes were taken, so the tracker reports any open that it misses.
+    open_files: OpenFiles,
     interrupt: &'a Interrupt<'a>,
 }
 
@@ -256,13 +276,7 @@ impl<'a> Pass<'a> {
             Visit::File | Visit::Special => {
                 let stamp = Stamp::of(&node.about);
                 if let Some((path, _)) = known.filter(|(_, old)| has_same_type && *old == stamp) {
-                    // A write to a mapping would change the stamp, but cause no event.
-                    if let Some(tracker) = &mut self.mirror.tracker
-                        && visit == Visit::File
-                        && !lease::has_no_writer(&node.open()?)
-                    {
-                        tracker.revisit(&path);
-                    }
+                    self.revisit_if_used(node);
                     self.stamps.insert(path, stamp);
                     return Ok(None);
                 }
@@ -274,12 +288,23 @@ impl<'a> Pass<'a> {
                 };
                 if is_proven {
                     self.stamps.insert(node.path.clone(), stamp);
+                    self.revisit_if_used(node);
                 } else if let Some(tracker) = &mut self.mirror.tracker {
                     tracker.revisit(&node.path);
                 }
             }
         }
         Ok(None)
+    }
+
+    /// A write to a mapping would change the stamp, but cause no event.
+    fn revisit_if_used(&mut self, node: &Node) {
+        if let Some(tracker) = &mut self.mirror.tracker
+            && node.about.is_file()
+            && (self.writers == Writers::Frozen || !self.open_files.is_unused(&node.about))
+        {
+            tracker.revisit(&node.path);
+        }
     }
 
     fn link(&self, level: &Level, name: &OsStr, first: &Path) -> io::Result<()> {
@@ -296,11 +321,13 @@ impl<'a> Pass<'a> {
 
     /// Returns whether a later change of the file will change its stamp.
     fn copy_file(&mut self, level: &Level, name: &OsStr, node: &Node) -> io::Result<bool> {
-        let source = node.open()?;
-        // The clock comes first: a writer that opens the file after the lease must get a later time.
-        let is_proven = hashes::is_settled(&node.about)
-            && hashes::is_supported(&source)
-            && lease::has_no_writer(&source);
+        let source = match self.writers {
+            Writers::Running => self.mirror.broken_leases.open(node)?,
+            Writers::Frozen => lease::open_at_once(node)?,
+        };
+        let is_proven = hashes::is_supported(&source)
+            && self.writers == Writers::Running
+            && self.open_files.is_idle(&node.about);
 
         let open = || level.open_entry(name, OFlags::RDWR | OFlags::CREATE);
         let mut copy = open()?;

@@ -19,6 +19,7 @@ use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, shorten};
+use super::open_files::OpenFiles;
 use super::{BLOCK, Verification, interrupted, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
@@ -265,6 +266,7 @@ struct Walker<'a> {
     cancelled: &'a CancellationToken,
     emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
     sent: Sent,
+    open_files: OpenFiles,
 }
 
 fn walk<'a>(
@@ -280,6 +282,7 @@ fn walk<'a>(
         cancelled,
         emit,
         sent: Sent::default(),
+        open_files: OpenFiles::default(),
     };
     super::visit(Node::directory(root)?, &mut |node, visit| {
         walker.visit(node, visit)
@@ -378,7 +381,7 @@ impl Walker<'_> {
             self.advance(disk_usage(about))?;
             content
         } else {
-            let mut hasher = FileHasher::start(&file, about);
+            let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
             self.read_blocks(&file, about, |_, block| {
                 hasher.add(block.index, &block.bytes);
                 Ok(())
@@ -429,7 +432,7 @@ impl Walker<'_> {
         old: Option<&SentFile>,
     ) -> io::Result<SentFile> {
         let (file, about) = (node.open()?, &node.about);
-        let mut hasher = FileHasher::start(&file, about);
+        let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
         let stamp = hashes::is_settled(about).then(|| Stamp::of(about));
         let old_blocks = old.map_or(&[][..], |old| &old.blocks);
 

@@ -2,12 +2,13 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::os::unix::fs::{PermissionsExt, symlink};
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::*;
+use crate::volumes::transfer::lease::testing::renew_lease;
 
 /// Describes each entry with all that a copy keeps.
 fn describe(path: &Path) -> BTreeMap<PathBuf, String> {
@@ -81,7 +82,13 @@ fn the_copy_equals_its_source_also_after_interrupted_passes() {
                 steps.set(left.ok_or(io::ErrorKind::TimedOut)?);
                 Ok(())
             };
-            match mirror.update(source.path(), staging.path(), "copy".as_ref(), &interrupt) {
+            match mirror.update(
+                source.path(),
+                staging.path(),
+                "copy".as_ref(),
+                Writers::Running,
+                &interrupt,
+            ) {
                 Ok(()) => assert_eq!(
                     describe(&staging.path().join("copy")),
                     describe(source.path()),
@@ -106,7 +113,13 @@ fn a_file_that_is_open_for_writing_is_never_skipped_and_its_unchanged_copy_is_no
     let mut mirror = Mirror::default();
     let mut pass = || {
         mirror
-            .update(&path, staging.path(), "copy".as_ref(), &|| Ok(()))
+            .update(
+                &path,
+                staging.path(),
+                "copy".as_ref(),
+                Writers::Running,
+                &|| Ok(()),
+            )
             .unwrap();
         Stamp::of(&staging.path().join("copy").metadata().unwrap())
     };
@@ -149,7 +162,13 @@ fn a_tracked_pass_visits_what_may_have_changed_or_all_after_lost_events() {
             Ok(())
         };
         mirror
-            .update(source.path(), staging.path(), "copy".as_ref(), &count)
+            .update(
+                source.path(),
+                staging.path(),
+                "copy".as_ref(),
+                Writers::Running,
+                &count,
+            )
             .unwrap();
         assert_eq!(
             describe(&staging.path().join("copy")),
@@ -184,4 +203,77 @@ fn a_tracked_pass_visits_what_may_have_changed_or_all_after_lost_events() {
 
     shell("(cd $0; seq $(cat /proc/sys/fs/fanotify/max_queued_events) | xargs touch); echo x >4");
     assert!(pass(&mut mirror) > 300);
+}
+
+fn update(mirror: &mut Mirror, source: &Path, staging: &Path, writers: Writers) -> io::Result<()> {
+    mirror.update(source, staging, "copy".as_ref(), writers, &|| Ok(()))
+}
+
+#[test]
+fn a_pass_makes_no_open_of_the_service_fail() {
+    let [source, staging] = directories();
+    let path = source.path().join("file");
+    fs::write(&path, "rows").unwrap();
+
+    std::thread::scope(|scope| {
+        let passes = scope.spawn(|| {
+            for _ in 0..100 {
+                let mut mirror = Mirror::default();
+                update(&mut mirror, &path, staging.path(), Writers::Running).unwrap();
+            }
+        });
+        let mut options = File::options();
+        options.write(true).custom_flags(libc::O_NONBLOCK);
+        while !passes.is_finished() {
+            options.open(&path).unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_lease_of_the_service_is_broken_before_the_freeze_and_stays_so() {
+    let [source, staging] = directories();
+    let holder = File::create(source.path().join("file")).unwrap();
+    holder.write_all_at(b"rows", 0).unwrap();
+    assert!(renew_lease(&holder));
+    let mut mirror = Mirror::default();
+    let mut pass = |writers| update(&mut mirror, source.path(), staging.path(), writers);
+
+    let error = pass(Writers::Frozen).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
+
+    assert!(renew_lease(&holder));
+    std::thread::scope(|scope| {
+        let running = scope.spawn(|| pass(Writers::Running));
+        while !running.is_finished() && renew_lease(&holder) {}
+        running.join().unwrap().unwrap();
+    });
+    assert!(!renew_lease(&holder));
+    pass(Writers::Frozen).unwrap();
+
+    mirror.finish();
+    assert_eq!(fs::read(staging.path().join("copy/file")).unwrap(), b"rows");
+}
+
+#[test]
+fn a_file_that_is_opened_before_the_first_pass_comes_to_it_is_visited_again() {
+    let [source, staging] = directories();
+    let path = source.path().join("file");
+    fs::write(&path, "rows").unwrap();
+    let mut tracker = Tracker::start(source.path()).unwrap();
+    tracker.take();
+
+    // The daemon's own opens do not count.
+    let mut service = std::process::Command::new("sh");
+    service.args(["-c", r#": <>"$0""#]).arg(&path);
+    assert!(service.status().unwrap().success());
+    tracker.backlog();
+    let mut register = |node: &Node, _: Visit<'_>| {
+        tracker.register(node);
+        Ok(())
+    };
+    let top = open_tree(source.path()).unwrap();
+    top.walk(staging.path(), &mut register).unwrap();
+
+    assert!(tracker.take().entries.contains_key(OsStr::new("file")));
 }

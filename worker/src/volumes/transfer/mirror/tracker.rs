@@ -3,7 +3,7 @@
 //! A pass may leave an entry out if an earlier one has proven that nobody had it open for writing, and the kernel has
 //! reported nothing about it since.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,6 +48,8 @@ pub(super) struct Tracker {
     events: Events,
     /// Where the passes have seen each file.
     paths: HashMap<FileId, Vec<PathBuf>>,
+    /// The other files with events in this pass, which may yet come to them.
+    unseen: HashSet<FileId>,
     changes: Changes,
     /// The entries that events have added to `changes`.
     count: usize,
@@ -63,6 +65,7 @@ impl Tracker {
         Ok(Self {
             events: Events::watch(&top)?,
             paths: HashMap::new(),
+            unseen: HashSet::new(),
             changes: Changes {
                 is_whole: true,
                 ..Changes::default()
@@ -72,7 +75,7 @@ impl Tracker {
         })
     }
 
-    /// Must come before the next [`Self::step`], which would drop the events since the node was examined.
+    /// Has the events of a file lead to this entry, also those from earlier in the pass.
     pub(super) fn register(&mut self, node: &Node) {
         let Ok(file) = FileId::of(&node.handle) else {
             self.changes.is_whole = true;
@@ -84,6 +87,9 @@ impl Tracker {
             .or_insert_with(|| Vec::with_capacity(1));
         if paths.last() != Some(&node.path) {
             paths.push(node.path.clone());
+        }
+        if self.unseen.contains(&file) {
+            self.changes.add(&node.path, &mut self.count);
         }
     }
 
@@ -102,7 +108,13 @@ impl Tracker {
 
     fn drain(&mut self) {
         let drained = self.events.drain(&mut |file, name| {
-            let paths = self.paths.get(&file).filter(|_| !self.changes.is_whole);
+            if self.changes.is_whole {
+                return;
+            }
+            let paths = self.paths.get(&file);
+            if paths.is_none() && name.is_none() {
+                self.unseen.insert(file);
+            }
             for path in paths.into_iter().flatten() {
                 let changes = self.changes.add(path, &mut self.count);
                 if let Some(name) = name {
@@ -110,7 +122,7 @@ impl Tracker {
                 }
             }
         });
-        self.changes.is_whole |= drained.is_err() || self.count > MAX_CHANGES;
+        self.changes.is_whole |= drained.is_err() || self.count + self.unseen.len() > MAX_CHANGES;
     }
 
     /// Returns how many entries have changed since the last pass began.
@@ -127,6 +139,7 @@ impl Tracker {
     pub(super) fn take(&mut self) -> Changes {
         self.drain();
         self.count = 0;
+        self.unseen.clear();
         std::mem::take(&mut self.changes)
     }
 

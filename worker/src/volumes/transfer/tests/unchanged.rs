@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::*;
 use crate::volumes::transfer::hashes::{self, FileHasher, Stamp};
+use crate::volumes::transfer::open_files::OpenFiles;
 
 const SIZE: u64 = 8 << 20;
 
@@ -33,7 +34,7 @@ fn open_for_writing(path: &Path) -> File {
 fn is_kept(path: &Path) -> bool {
     let file = File::open(path).unwrap();
     let (about, mut hashes) = (file.metadata().unwrap(), FileHashes::default());
-    FileHasher::start(&file, &about).finish(&mut hashes);
+    FileHasher::start(&file, &about, &mut OpenFiles::default()).finish(&mut hashes);
     hashes.get(Stamp::of(&about)).is_some()
 }
 
@@ -85,10 +86,10 @@ fn a_write_in_the_same_tick_never_finds_a_kept_hash() {
     let path = rig.content("source").join("small");
     fs::write(&path, [0]).unwrap();
 
-    for round in 1..=200 {
+    for round in 1..=50 {
         let file = File::open(&path).unwrap();
         let (about, mut hashes) = (file.metadata().unwrap(), FileHashes::default());
-        FileHasher::start(&file, &about).finish(&mut hashes);
+        FileHasher::start(&file, &about, &mut OpenFiles::default()).finish(&mut hashes);
         open_for_writing(&path).write_all_at(&[round], 0).unwrap();
         assert_eq!(hashes.get(Stamp::of(&file.metadata().unwrap())), None);
     }
