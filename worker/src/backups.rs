@@ -13,11 +13,13 @@
 mod activity;
 mod capture;
 mod dump;
+mod holes;
 mod images;
 mod listeners;
 mod local;
 mod metadata;
 mod origin;
+mod proxy;
 mod reading;
 mod repository;
 mod restic;

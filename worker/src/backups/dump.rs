@@ -16,8 +16,9 @@ use super::{
 };
 
 /// Otherwise `pg_dump | gzip` and `pg_dump >file; cat file` would succeed when `pg_dump` fails. An old dash lacks
-/// `pipefail`, so bash stands in for it.
-const SHELL_SCRIPT: &str = r#"for shell in /bin/sh bash; do
+/// `pipefail`, so bash stands in for it. At the task's memory limit, the kernel is to kill the command, not the database.
+const SHELL_SCRIPT: &str = r#"{ echo 1000 >/proc/self/oom_score_adj; } 2>/dev/null
+for shell in /bin/sh bash; do
   "$shell" -o pipefail -c : 2>/dev/null && exec "$shell" -o pipefail -ec "$0"
 done
 case $0 in *[!\|]\|[!\|]*)
@@ -279,6 +280,10 @@ mod tests {
                 ("false | true", false),
                 ("false; true", false),
                 ("false || true", true),
+                (
+                    "read score </proc/self/oom_score_adj; test $score = 1000",
+                    true,
+                ),
             ] {
                 let mut shell = std::process::Command::new("/bin/sh");
                 let ended = shell

@@ -21,7 +21,7 @@ use super::restic::{self, Ended, Job};
 use super::snapshot::{self, Snapshot};
 use super::staging::Directories;
 use super::stream::{Consumer, Producer};
-use super::{BackupError, Backups, blocking, create_private, sandbox};
+use super::{BackupError, Backups, blocking, create_private, holes, sandbox};
 
 /// For a command that reads a few small files. restic 0.18 would wait 15 minutes for a server that is down.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,9 +33,11 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// The first version with compression.
 const MIN_VERSION: (u32, u32) = (0, 14);
+/// The first version that can restore a file without writing its holes.
+const SPARSE_VERSION: (u32, u32) = (0, 15);
 /// Flags of `restic restore`, each with the first version that has it.
 const RESTORE_FLAGS: [((u32, u32), &str); 4] = [
-    ((0, 15), "--sparse"),
+    (SPARSE_VERSION, "--sparse"),
     // Some attributes need CAP_SYS_ADMIN, which the sandbox withholds, and restic would fail. `metadata` sets those.
     ((0, 18), "--include-xattr=user.*"),
     ((0, 18), "--include-xattr=system.*"),
@@ -277,6 +279,15 @@ impl<'a> Repository<'a> {
                 job.data.push((path.clone(), directory.join(&path)));
                 job.args.push(path);
             }
+
+            let copy = directory.join(snapshot::path_of(source));
+            let bytes = blocking(move || {
+                holes::measure(&copy).map_err(|error| BackupError::files("read", &copy, &error))
+            })
+            .await?;
+            if bytes > 0 {
+                job.args.insert(0, snapshot::holes_argument(source, bytes));
+            }
         }
         self.back_up(entry, job).await
     }
@@ -330,7 +341,7 @@ impl<'a> Repository<'a> {
         self.back_up(&entry, job).await
     }
 
-    /// The arguments of `job` are the paths.
+    /// The arguments of `job` end with the paths.
     async fn back_up(
         &self,
         entry: &wire::BackupEntry,
@@ -385,6 +396,11 @@ impl<'a> Repository<'a> {
         })
     }
 
+    /// Whether this node's restic restores a sparse file without writing its holes.
+    pub(super) async fn skips_holes(&self) -> Result<bool, BackupError> {
+        Ok(self.version().await? >= SPARSE_VERSION)
+    }
+
     /// Restores some sources below `directory`, at their paths in the snapshot, and reads them back.
     pub(super) async fn restore(
         &self,
@@ -408,7 +424,17 @@ impl<'a> Repository<'a> {
         job.data.push((String::new(), directory.to_owned()));
         job.restores = true;
         job.distrusts_cache = distrusts_cache;
-        self.require(job, &["ignoring error for"]).await.map(drop)
+        self.require(job, &["ignoring error for"]).await?;
+        if version >= SPARSE_VERSION {
+            return Ok(());
+        }
+
+        let top = directory.to_owned();
+        blocking(move || {
+            holes::punch(&top)
+                .map_err(|error| BackupError::files("restore the holes in", &top, &error))
+        })
+        .await
     }
 
     /// Returns the cluster's state from a snapshot of it.

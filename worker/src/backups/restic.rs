@@ -14,7 +14,7 @@ use skep_proto::backup::{self, Environment, Variables};
 use skep_proto::spec::IoControl;
 use skep_proto::unit::{bytes_text, duration_text};
 use skep_proto::wire::BackupRepository;
-use skep_runtime::cgroup::{CgroupError, Cgroups, Limits};
+use skep_runtime::cgroup::{BACKUPS_PREFIX, CgroupError, Cgroups, Limits};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin, Command};
@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use super::activity::{Activity, Counters, MAX_STALL};
 use super::sandbox::{self, Bind, Plan, RESTIC_SUBCOMMAND};
 use super::stream::{Consumer, Producer};
-use super::{BackupError, Backups, blocking, create_private, snapshot};
+use super::{BackupError, Backups, blocking, create_private, proxy, snapshot};
 
 /// Where a repository that is a directory appears in the sandbox.
 const REPOSITORY: &str = "/repository";
@@ -36,6 +36,8 @@ const SSH_FILES: [&str; 4] = [
 ];
 /// restic's buffers grow with the number of its threads.
 const MAX_THREADS: usize = 4;
+/// restic takes about 90 MiB as it starts, which is faster than the node could notice a lack of memory and stop it.
+const MIN_AVAILABLE: u64 = 128 << 20;
 /// A quarter of a container's default.
 const CPU_SHARES: u64 = 256;
 /// Bytes that are kept of the end of restic's error output, which may have a line for each file.
@@ -259,7 +261,7 @@ fn reason(
         Err(timeout) if cause.is_empty() => format!("restic {command} {timeout}"),
         Err(timeout) => format!("restic {command} {timeout}: {cause}"),
         Ok(None | Some(137)) => format!(
-            "restic {command} was killed; if it reached its memory limit of {}, raise that with: skep backup config --limit-memory",
+            "restic {command} was killed; free memory on the node or, if it reached its memory limit of {}, raise that with: skep backup config --limit-memory",
             bytes_text(repository.memory_bytes)
         ),
         Ok(Some(0)) => format!("restic {command} did not do all of its work: {cause}"),
@@ -318,7 +320,10 @@ fn cause(errors: &str, repository: &BackupRepository) -> String {
     let readings = Environment::parse(&repository.environment)
         .map(|parsed| [parsed.literal.unwrap_or_default(), parsed.variables])
         .unwrap_or_default();
-    let values = readings.iter().flatten().map(|(_, value)| value.as_str());
+    let proxies = proxy::variables(&Variables::new());
+    let with_login = proxies.iter().filter(|(_, address)| address.contains('@'));
+    let values = readings.iter().flatten().chain(with_login);
+    let values = values.map(|(_, value)| value.as_str());
     for secret in values
         .chain([password(repository)])
         .filter(|value| value.len() >= MIN_SECRET)
@@ -424,12 +429,13 @@ fn plan(
 
     let rate = (repository.io_bytes_per_second >> 10).max(1);
     let limits = ["upload", "download"].map(|direction| format!("--limit-{direction}={rate}"));
-    let cgroups = cgroups(backups, repository, &own).map_err(|error| {
-        BackupError::Failed(format!(
-            "cannot limit restic: {}",
-            skep_proto::error::with_causes(&error)
-        ))
-    })?;
+    let unlimited = |error: CgroupError| {
+        let cause = skep_proto::error::with_causes(&error);
+        BackupError::Failed(format!("cannot limit restic: {cause}"))
+    };
+    let parent = Cgroups::open(&backups.0.standalone.config().cgroup_parent).map_err(unlimited)?;
+    check_memory(&parent)?;
+    let cgroups = cgroups(&parent, repository, &own).map_err(unlimited)?;
     Ok(Plan {
         args: [&limits[..], &args, &job.args].concat(),
         env: environment(repository, variables),
@@ -444,6 +450,17 @@ fn plan(
         restores: job.restores,
         unlocks: job.unlocks.is_some(),
     })
+}
+
+fn check_memory(cgroups: &Cgroups) -> Result<(), BackupError> {
+    match cgroups.available_memory() {
+        Some(bytes) if bytes < MIN_AVAILABLE => Err(BackupError::Failed(format!(
+            "not enough memory for restic: it needs {}, and the services leave {}; free memory on the node",
+            bytes_text(MIN_AVAILABLE),
+            bytes_text(bytes >> 20 << 20)
+        ))),
+        _ => Ok(()),
+    }
 }
 
 fn environment(repository: &BackupRepository, given: &Variables) -> Variables {
@@ -483,17 +500,16 @@ fn environment(repository: &BackupRepository, given: &Variables) -> Variables {
         ("RESTIC_PASSWORD", password(repository)),
     ];
     let defaults = defaults.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    defaults.into_iter().chain(given.iter().cloned()).collect()
+    [&defaults[..], &proxy::variables(given), given].concat()
 }
 
 /// Creates the cgroups that all restic processes with these limits share, and returns the files by which to enter them.
 fn cgroups(
-    backups: &Backups,
+    cgroups: &Cgroups,
     repository: &BackupRepository,
     directory: &Path,
 ) -> Result<Vec<PathBuf>, CgroupError> {
     let (memory, rate) = (repository.memory_bytes, repository.io_bytes_per_second);
-    let cgroups = Cgroups::open(&backups.0.standalone.config().cgroup_parent)?;
     let mut limits = Limits {
         memory_bytes: Some(memory),
         cpu_shares: Some(CPU_SHARES),
@@ -504,13 +520,15 @@ fn cgroups(
             .map(|control| ((control, major, minor), rate));
         limits.disks = rates.into();
         cgroups
-            .make(&format!("_restic-{memory}-{rate}"), &limits)
+            .make(&format!("{BACKUPS_PREFIX}{memory}-{rate}"), &limits)
             .ok()
     });
     // Btrfs and ZFS name no disk, and a kernel may lack the controller. restic's own limits remain.
     limits.disks.clear();
-    let group =
-        throttled.map_or_else(|| cgroups.make(&format!("_restic-{memory}"), &limits), Ok)?;
+    let group = throttled.map_or_else(
+        || cgroups.make(&format!("{BACKUPS_PREFIX}{memory}"), &limits),
+        Ok,
+    )?;
 
     let plan = group.plan();
     let path = |text: &std::ffi::CString| PathBuf::from(OsStr::from_bytes(text.as_bytes()));

@@ -18,6 +18,7 @@ use skep_proto::wire;
 use skep_runtime::runtime::{Container, Mounted};
 use tokio::sync::OwnedMutexGuard;
 
+use super::snapshot::Snapshot;
 use super::{
     BackupError, Backups, Repository, blocking, check_space, create_private, metadata, remove,
     snapshot,
@@ -193,6 +194,11 @@ impl Restore {
         if self.is_dump {
             self.stage_when_unused().await?;
         } else if self.step(Self::prepare).await? {
+            let snapshot = repository.snapshot(id).await?;
+            let skips_holes = repository.skips_holes().await?;
+            let restore = self.clone();
+            blocking(move || restore.check_fits(&snapshot, skips_holes)).await?;
+
             for (target, sources) in self.targets() {
                 let stored = Vec::from_iter(sources.iter().map(|source| self.stored(source)));
                 repository
@@ -224,16 +230,37 @@ impl Restore {
 
         remove(&self.directory)?;
         create_private(&self.directory.join(STAGED))?;
-        for (target, sources) in self.targets() {
-            remove(&target)?;
-            create_private(&target)?;
-            let bytes = sources
-                .iter()
-                .filter_map(|source| self.sources.get(*source))
-                .sum();
-            check_space(&target, bytes, "the restored copy")?;
+        for target in self.targets().keys() {
+            remove(target)?;
+            create_private(target)?;
         }
         Ok(true)
+    }
+
+    /// Fails unless each target has the space for its copies.
+    fn check_fits(&self, snapshot: &Snapshot, skips_holes: bool) -> Result<(), BackupError> {
+        for (target, sources) in self.targets() {
+            let sizes = sources
+                .iter()
+                .filter_map(|source| self.sources.get(*source));
+            let bytes: u64 = sizes.sum();
+            let holes = sources
+                .iter()
+                .map(|source| snapshot.holes(self.stored(source)));
+            check_space(
+                &target,
+                bytes.saturating_sub(holes.sum()),
+                "the restored copy",
+            )?;
+
+            if !skips_holes && check_space(&target, bytes, "the restored copy").is_err() {
+                return Err(BackupError::Refused(format!(
+                    "restic 0.14 would fill the holes of sparse files, for which {} lacks the space; install restic 0.15 or later",
+                    target.display()
+                )));
+            }
+        }
+        Ok(())
     }
 
     fn check_replaceable(&self) -> Result<(), BackupError> {

@@ -124,8 +124,8 @@ fn supervise() -> io::Result<ExitStatus> {
     for file in &plan.cgroups {
         fs::write(file, "0").map_err(|error| skep_fs::error_at(file, &error))?;
     }
-    // The daemon's protection would let a service be killed in restic's place. Raising the score needs no privilege.
-    fs::write("/proc/self/oom_score_adj", "500")?;
+    // With the highest score, the kernel kills restic before any service. Raising the score needs no privilege.
+    fs::write("/proc/self/oom_score_adj", "1000")?;
 
     // restic saves a snapshot at the end of its input. This writer withholds that end if the daemon dies.
     let mut writer = None;

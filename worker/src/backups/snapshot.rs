@@ -10,6 +10,8 @@ use skep_proto::wire;
 const TAG: &str = "skep";
 /// The tag of a dump whose task listened on a TCP port.
 pub(super) const LISTENS: &str = "listens";
+/// The tag of a source with large sparse files.
+const HOLES: &str = "holes";
 /// The file with the cluster's own state.
 pub(super) const STATE_FILE: &str = "cluster.backup";
 /// The file with the output of a dump command.
@@ -22,7 +24,7 @@ const DIRECTORIES: [&str; 2] = ["volumes", "binds"];
 pub(super) const METADATA: &str = "metadata";
 
 /// A snapshot as `restic snapshots --json` prints it.
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 pub(super) struct Snapshot {
     /// `restic cat` leaves it out.
     #[serde(default)]
@@ -122,7 +124,20 @@ pub(super) fn arguments(entry: &wire::BackupEntry) -> Vec<String> {
     tags.chain([format!("--host={host}")]).collect()
 }
 
+/// Returns the argument of `restic backup` that records the result of [`super::holes::measure`].
+pub(super) fn holes_argument(source: &str, bytes: u64) -> String {
+    format!("--tag={HOLES}={}:{bytes}", encode(source))
+}
+
 impl Snapshot {
+    /// Returns the bytes of a source that a sparse restore does not write.
+    pub(super) fn holes(&self, source: &str) -> u64 {
+        let prefix = format!("{HOLES}={}:", encode(source));
+        let mut tags = self.tags.iter();
+        let bytes = tags.find_map(|tag| tag.strip_prefix(&prefix)?.parse().ok());
+        bytes.unwrap_or(0)
+    }
+
     pub(super) fn has(&self, name: &str) -> bool {
         self.tags.iter().any(|tag| tag == name)
     }

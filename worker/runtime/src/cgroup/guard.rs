@@ -2,6 +2,7 @@
 //!
 //! The parent cgroup gets limits that leave something for the machine. Near the memory limit, the kernel drops the code of
 //! every program from its cache for minutes before it kills one, so the guard kills a container first.
+//! Before any container, it kills the backups that run.
 
 mod decide;
 mod measure;
@@ -10,7 +11,7 @@ mod resident;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -71,8 +72,18 @@ pub struct Guard {
     /// The counts of the kernel's kills, of the machine and in each container.
     machine_kills: u64,
     container_kills: BTreeMap<String, u64>,
+    /// The processes of backups that were killed last. One that hangs on a share must not delay evictions for good.
+    killed_backups: BTreeSet<i32>,
     warning: Option<MemoryPressure>,
     last_kill: Option<(Instant, MemoryPressure)>,
+}
+
+impl Cgroups {
+    /// Returns the bytes that containers can still take, with swap. `None` if the machine has no memory controller. Blocks.
+    #[must_use]
+    pub fn available_memory(&self) -> Option<u64> {
+        measure::sample(self, Duration::ZERO).map(|sample| sample.available + sample.free_swap)
+    }
 }
 
 impl Guard {
@@ -94,6 +105,7 @@ impl Guard {
             baseline: BTreeMap::new(),
             baseline_due: Instant::now(),
             reserved: None,
+            killed_backups: BTreeSet::new(),
             warning: None,
             last_kill: None,
         };
@@ -138,20 +150,54 @@ impl Guard {
             return decide::pause(&sample);
         }
 
+        let has_backups = self.has_backups();
+        if has_backups
+            && (must_evict.is_some() || decide::is_too_low_for_backups(&sample, self.settings))
+        {
+            self.kill_backups();
+            return decide::pause(&sample);
+        }
+
         let is_steady = sample.used.abs_diff(self.examined.used) < MIB
             && sample.at < self.examined.at + STEADY_INTERVAL;
         if !was_low || !is_steady || must_evict.is_some() || !killed.is_empty() {
-            self.examine(sample, must_evict, &killed);
+            self.examine(sample, must_evict, &killed, has_backups);
         }
         decide::pause(&sample)
     }
 
+    fn has_backups(&self) -> bool {
+        let groups = measure::backups(&self.cgroups);
+        let mut processes = groups.iter().flat_map(Group::processes);
+        processes.any(|pid| !self.killed_backups.contains(&pid))
+    }
+
+    fn kill_backups(&mut self) {
+        self.killed_backups.clear();
+        for group in measure::backups(&self.cgroups) {
+            self.killed_backups.extend(group.processes());
+            group.kill_once();
+        }
+        tracing::warn!("the node is short of memory; killing restic");
+
+        // The growth so far may have been restic's, so it counts against no container.
+        self.shortage = Shortage::default();
+    }
+
     /// Finds the container that causes a lack of memory. The kernel has just killed processes in `killed`.
-    fn examine(&mut self, sample: Sample, must_evict: Option<u64>, killed: &[String]) {
+    fn examine(
+        &mut self,
+        sample: Sample,
+        must_evict: Option<u64>,
+        killed: &[String],
+        has_backups: bool,
+    ) {
         self.examined = sample;
         let consumers = measure::consumers(&self.cgroups);
         // With a smaller excess, a new leak could overtake it before the next check.
         let suspect = decide::victim(&consumers, sample.capacity, sample.available);
+        // With a suspect's score, the kernel would kill the container before restic.
+        let suspect = suspect.filter(|_| !has_backups);
         let name = suspect.map(|suspect| suspect.name.clone());
         if self.warning.is_none() || self.suspect != name {
             self.renew_scores(&consumers, name);

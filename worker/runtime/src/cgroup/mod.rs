@@ -40,6 +40,8 @@ use std::time::{Duration, Instant};
 const SUPERVISORS: &str = "_supervisors";
 /// The cgroup of the builds' containers, also a sibling.
 pub const BUILDS: &str = "_builds";
+/// Starts the names of the cgroups in which restic runs, also siblings.
+pub const BACKUPS_PREFIX: &str = "_restic-";
 /// The v1 hierarchies of a container. It sees them all: a JVM ignores every limit if it finds no cpuset.
 const V1_CONTROLLERS: &[&str] = &[
     "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "blkio", "cpuset",

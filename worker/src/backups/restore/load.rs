@@ -22,6 +22,7 @@ use skep_runtime::runtime::Container;
 use tokio_util::io::InspectWriter;
 
 use super::{FETCHED, Restore, exists, sync};
+use crate::backups::snapshot::Snapshot;
 use crate::backups::{
     BackupError, Repository, blocking, create_private, dump, listeners, origin, remove, snapshot,
 };
@@ -87,6 +88,7 @@ impl Restore {
             return Ok(self.load_copies());
         }
         self.prepare()?;
+        self.check_fits(&Snapshot::default(), true)?;
         for source in self.sources.keys().filter(|source| is_bind(source)) {
             let copy = self.downloaded(source);
             create_like(&copy, Path::new(source))

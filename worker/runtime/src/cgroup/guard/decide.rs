@@ -82,6 +82,11 @@ pub(super) fn is_low(sample: &Sample, settings: GuardSettings, was_low: bool) ->
             .saturating_mul(factor)
 }
 
+/// Whether backups must end although no container has to. They get no time, because a backup can be repeated.
+pub(super) fn is_too_low_for_backups(sample: &Sample, settings: GuardSettings) -> bool {
+    sample.available + sample.free_swap < settings.warning_step(sample.capacity)
+}
+
 /// The time in which a leak of 2 GiB a second takes what is left.
 pub(super) fn pause(sample: &Sample) -> Duration {
     Duration::from_millis((sample.available / MIB / 2).clamp(50, 2000))

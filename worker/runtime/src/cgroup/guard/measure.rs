@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::decide::{Consumer, Sample};
 use crate::cgroup::marks::Mark;
 use crate::cgroup::settings::read;
-use crate::cgroup::{BUILDS, Cgroups, Group, nested};
+use crate::cgroup::{BACKUPS_PREFIX, BUILDS, Cgroups, Group, nested};
 use crate::procfs;
 
 fn proc(file: &str) -> String {
@@ -113,6 +113,15 @@ pub(super) fn containers(cgroups: &Cgroups) -> Vec<(String, Group)> {
         (!is_own).then(|| (name.to_owned(), cgroups.existing(name)))
     };
     paths.iter().filter_map(named).collect()
+}
+
+/// Returns the cgroups in which restic runs.
+pub(super) fn backups(cgroups: &Cgroups) -> Vec<Group> {
+    let parent = cgroups.all_containers();
+    let paths = parent.memory_path().map(nested::inside).unwrap_or_default();
+    let names = paths.iter().filter_map(|path| path.file_name()?.to_str());
+    let names = names.filter(|name| name.starts_with(BACKUPS_PREFIX));
+    names.map(|name| cgroups.existing(name)).collect()
 }
 
 pub(super) fn consumers(cgroups: &Cgroups) -> Vec<Consumer> {

@@ -186,3 +186,25 @@ fn a_new_limit_stays_above_the_use_and_never_follows_it_up() {
         assert_eq!(decide::memory_limit(&sample, settings), bytes(expected));
     }
 }
+
+#[test]
+fn backups_end_at_the_threshold_even_where_evictions_are_off() {
+    for (used, swap, eviction_threshold, expected) in [
+        (800, 0, None, false),
+        (850, 0, None, true),
+        (850, 900, None, false),
+        (850, 0, Some(0), true),
+        (800, 0, Some(100 * MIB), true),
+    ] {
+        let settings = GuardSettings {
+            eviction_threshold,
+            ..GuardSettings::default()
+        };
+        let sample = Sample {
+            free_swap: swap * MIB,
+            ..sample(used)
+        };
+        let must_end = decide::is_too_low_for_backups(&sample, settings);
+        assert_eq!(must_end, expected, "{used} MiB, {settings:?}");
+    }
+}

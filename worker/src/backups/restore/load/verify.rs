@@ -1,5 +1,5 @@
-//! Checks that loaded data outlasts its task: a second task starts on the copies, and its dump must be about as large as
-//! the backup. The files cannot tell, because a server that keeps its data in memory may still write a log.
+//! Checks that loaded data outlasts its task: a second task starts on the copies, and its dump must not lack more than
+//! the leader allows. The files cannot tell, because a server that keeps its data in memory may still write a log.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use skep_proto::wire;
 use super::{LOADED, Restore, SAVED, exists, interrupted, servers, sync};
 use crate::backups::{BackupError, blocking, dump};
 
-/// Dumps of the same data differ in their times and counters, so only sizes are compared. Those differ by up to this.
+/// Dumps whose sizes differ by no more than this count as equal. Those of the same data may differ by far more.
 const NOISE_BYTES: u64 = 8;
 
 #[derive(Serialize, Deserialize)]
@@ -102,8 +102,8 @@ impl Restore {
         if missing > request.tolerance.into() {
             return Err(BackupError::Refused(format!(
                 "up to {missing}% of the data is missing after a restart: the service's dump has {bytes} bytes, against {} in the backup and {} before the load; \
-                 load the dump through the server, and have the server save its data in a volume. If keys have expired, or the dump \
-                 holds statistics, update the service with --backup-load-tolerance {missing}",
+                 load the dump through the server, and have the server save its data in a volume. If the data is complete, update \
+                 the service with a --backup-drill-command that tests it, or with --backup-load-tolerance {missing}",
                 sizes.stored, sizes.empty
             )));
         }
