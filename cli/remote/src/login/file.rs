@@ -174,11 +174,19 @@ impl Logins {
         Ok(known)
     }
 
+    /// Returns the name of the credential helper that is configured for this registry alone.
+    pub(super) fn own_helper(&self, registry: &str) -> Option<&str> {
+        let helpers = self.file.get("credHelpers")?;
+        helpers
+            .get(registry)
+            .or_else(|| helpers.get(key(registry)))?
+            .as_str()
+    }
+
     /// Returns the credential helper configured for a registry, if any.
     fn program(&self, registry: &str) -> Option<CredentialHelper> {
-        let own = self.file.get("credHelpers").and_then(Value::as_object);
-        let own = own.and_then(|own| own.get(registry).or_else(|| own.get(key(registry))));
-        let named = own.or_else(|| self.file.get("credsStore"))?.as_str()?;
+        let own = self.own_helper(registry);
+        let named = own.or_else(|| self.file.get("credsStore")?.as_str())?;
         (!named.is_empty()).then(|| CredentialHelper::new(named))
     }
 

@@ -13,8 +13,19 @@ pub(crate) use file::{Logins, registry};
 /// # Errors
 /// Fails if the image name is invalid, or the file or helper cannot be read.
 pub(crate) fn of_image(image: &str) -> anyhow::Result<Option<RegistryAuth>> {
-    let reference = Reference::parse(image)?;
-    Logins::open()?.get(&reference.registry)
+    let registry = Reference::parse(image)?.registry;
+    let logins = Logins::open()?;
+    let auth = logins.get(&registry)?;
+
+    // That of Amazon ECR reports each of its failures so. The image may be public, so the command goes on.
+    if auth.is_none()
+        && let Some(name) = logins.own_helper(&registry).filter(|name| !name.is_empty())
+    {
+        crate::output::notice(&format!(
+            "Warning: the credential helper docker-credential-{name} has returned no login for {registry}, and its own log may say why"
+        ));
+    }
+    Ok(auth)
 }
 
 #[cfg(test)]

@@ -146,40 +146,92 @@ async fn a_self_signed_certificate_is_trusted_only_if_it_is_listed_valid_and_for
     }
 }
 
-#[tokio::test]
-async fn a_refused_pull_uses_the_login_of_the_node() {
-    let sample = sample();
-    let content = honest(&sample);
+/// Returns a registry that gives `response` to all but the login `node:fresh`, and a node whose helper runs `script`.
+async fn node_with_helper(
+    response: fn() -> FakeResponse,
+    script: &str,
+    directory: &Path,
+) -> (Fake, Registries) {
+    let content = honest(&sample());
     let expected = format!("Basic {}", data_encoding::BASE64.encode(b"node:fresh"));
-    let registry = Fake::start(move |request| {
-        if request.headers.get("authorization") == Some(&expected) {
-            return content(request);
-        }
-        challenge("Basic realm=\"x\"")
+    let registry = Fake::start(move |request| match request.headers.get("authorization") {
+        Some(given) if *given == "Bearer member" => content(request),
+        Some(given) if *given == expected => FakeResponse::new(200, r#"{"token":"member"}"#),
+        _ if request.line.contains("/token") => FakeResponse::new(200, r#"{"token":"guest"}"#),
+        Some(_) => response(),
+        None => challenge(&format!(
+            "Bearer realm=\"http://{}/token\"",
+            request.headers["host"]
+        )),
     })
     .await;
-    let directory = tempfile::tempdir().unwrap();
-    let program = directory.path().join("helper");
+
+    // A file that this process has written may still be open in the child of another test, and then cannot be run.
+    let program = directory.join("docker-credential-cloud");
+    let mut write = std::process::Command::new("sh");
+    write
+        .args([
+            "-c",
+            r#"printf '#!/bin/sh\n%s' "$0" >"$1" && chmod +x "$1""#,
+            script,
+        ])
+        .arg(&program);
+    assert!(write.status().unwrap().success());
+
     let helper = CredentialHelper::at(program.display().to_string(), Duration::from_secs(60));
     let helpers = [(registry.address.to_string(), helper)].into();
-    let registries = Registries::new(RegistrySettings::default(), helpers);
+    (
+        registry,
+        Registries::new(RegistrySettings::default(), helpers),
+    )
+}
 
+const REFUSED: fn() -> FakeResponse = || FakeResponse::new(403, "");
+const LIMITED: fn() -> FakeResponse = || FakeResponse::new(429, "").header("retry-after", "3600");
+
+#[tokio::test]
+async fn a_refused_or_rate_limited_pull_uses_the_login_of_the_node() {
+    for response in [REFUSED, LIMITED] {
+        let directory = tempfile::tempdir().unwrap();
+        let script = r#"echo '{"Username": "node", "Secret": "fresh"}'"#;
+        let (registry, registries) = node_with_helper(response, script, directory.path()).await;
+        for expired in [None, Some(&login())] {
+            let found = registries.resolve(&image(&registry), expired).await;
+            assert_eq!(found.unwrap().digest, sample().digest());
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_credential_helper_that_gives_no_usable_login_is_named() {
+    for script in [
+        "exit 1",
+        "echo credentials not found in native keychain; exit 1",
+        r#"echo '{"Username": "node", "Secret": "stale"}'"#,
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let (registry, registries) = node_with_helper(REFUSED, script, directory.path()).await;
+        let error = registries
+            .resolve(&image(&registry), None)
+            .await
+            .unwrap_err();
+        assert!(error.wants_login(), "{error}");
+        assert!(
+            error.to_string().contains("docker-credential-cloud"),
+            "{error}"
+        );
+    }
+
+    // The limit ends by itself, so the pull is still repeated.
+    let directory = tempfile::tempdir().unwrap();
+    let (registry, registries) = node_with_helper(LIMITED, "exit 1", directory.path()).await;
     let error = registries
         .resolve(&image(&registry), None)
         .await
-        .unwrap_err()
-        .to_string();
-    assert!(error.contains("credential helper"), "{error}");
-
-    // A file that this process has written may still be open in the child of another test, and then cannot be run.
-    let script = "#!/bin/sh\necho '{\"Username\": \"node\", \"Secret\": \"fresh\"}'";
-    let mut write = std::process::Command::new("sh");
-    write
-        .args(["-c", r#"echo "$0" >"$1" && chmod +x "$1""#, script])
-        .arg(&program);
-    assert!(write.status().unwrap().success());
-    for expired in [None, Some(&login())] {
-        let found = registries.resolve(&image(&registry), expired).await;
-        assert_eq!(found.unwrap().digest, sample.digest());
-    }
+        .unwrap_err();
+    assert!(error.passes(), "{error}");
+    assert!(
+        error.to_string().contains("docker-credential-cloud"),
+        "{error}"
+    );
 }

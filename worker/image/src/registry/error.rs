@@ -122,6 +122,16 @@ impl RegistryError {
         matches!(self, Self::Refused { .. })
     }
 
+    /// Puts a next step before that of a refusal, or after the response of a busy registry.
+    pub(super) fn with_advice(mut self, advice: &str) -> Self {
+        match &mut self {
+            Self::Refused { way_out, .. } => *way_out = format!("{advice}; otherwise, {way_out}"),
+            Self::Busy { said, .. } => *said = format!("{said}; {advice}"),
+            _ => {}
+        }
+        self
+    }
+
     /// Returns whether the registry may be permanently unreachable from this machine.
     pub(super) fn is_cut_off(&self) -> bool {
         matches!(self, Self::Unreachable { silence, .. } if *silence != UnreachableKind::Passing)

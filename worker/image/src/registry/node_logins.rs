@@ -1,4 +1,4 @@
-//! A node's own logins, from Docker's credential helpers. A pull uses one if its own is missing or refused.
+//! A node's own logins, from Docker's credential helpers. A pull uses one if it is refused or rate-limited.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,9 @@ const REUSED_FOR: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct NodeLogins(BTreeMap<String, Source>);
 
-struct Source {
+pub(super) struct Source {
+    /// The name under which the helper knows the registry.
+    server: String,
     helper: Arc<CredentialHelper>,
     last: Mutex<Option<(Instant, RegistryAuth)>>,
 }
@@ -25,35 +27,53 @@ impl NodeLogins {
     pub(super) fn new(helpers: BTreeMap<String, CredentialHelper>) -> Self {
         let mut sources = BTreeMap::new();
         for (registry, helper) in helpers {
-            let source = Source {
-                helper: Arc::new(helper),
-                last: Mutex::default(),
-            };
-            sources.insert(normal(&registry).to_owned(), source);
-        }
-        Self(sources)
-    }
-
-    pub(super) async fn get(&self, registry: &str) -> io::Result<Option<RegistryAuth>> {
-        let Some(source) = self.0.get(registry) else {
-            return Ok(None);
-        };
-        let mut last = source.last.lock().await;
-        last.take_if(|(at, _)| at.elapsed() >= REUSED_FOR);
-
-        if last.is_none() {
+            let registry = normal(&registry);
             // Docker's name for its default registry.
             let server = if registry == DEFAULT_REGISTRY {
                 "https://index.docker.io/v1/"
             } else {
                 registry
             };
-            let server = server.to_owned();
-            let helper = Arc::clone(&source.helper);
-            let found = tokio::task::spawn_blocking(move || helper.get(&server)).await??;
-            *last = found.map(|(username, secret)| (Instant::now(), login(username, secret)));
+            let source = Source {
+                server: server.to_owned(),
+                helper: Arc::new(helper),
+                last: Mutex::default(),
+            };
+            sources.insert(registry.to_owned(), source);
         }
-        Ok(last.as_ref().map(|(_, login)| login.clone()))
+        Self(sources)
+    }
+
+    pub(super) fn of(&self, registry: &str) -> Option<&Source> {
+        self.0.get(registry)
+    }
+}
+
+impl Source {
+    pub(super) fn program(&self) -> &str {
+        self.helper.name()
+    }
+
+    /// Fails also if the helper has no login: that of Amazon ECR reports each of its failures so.
+    pub(super) async fn login(&self) -> io::Result<RegistryAuth> {
+        let mut last = self.last.lock().await;
+        if let Some((_, own)) = last.as_ref().filter(|(at, _)| at.elapsed() < REUSED_FOR) {
+            return Ok(own.clone());
+        }
+
+        let server = self.server.clone();
+        let helper = Arc::clone(&self.helper);
+        let found = tokio::task::spawn_blocking(move || helper.get(&server)).await??;
+        let (username, secret) = found.ok_or_else(|| {
+            io::Error::other(format!(
+                "{} has returned no login for {}, and its own log may say why",
+                self.program(),
+                self.server
+            ))
+        })?;
+        let own = login(username, secret);
+        *last = Some((Instant::now(), own.clone()));
+        Ok(own)
     }
 }
 

@@ -99,20 +99,47 @@ impl Registries {
         ask: &RegistryRequest<'_>,
     ) -> Result<Response, RegistryError> {
         let auth = ask.auth.filter(|_| !endpoint.mirror);
-        let mut result = self.ask_with(endpoint, ask, auth).await;
-
-        // A request without a repository tests a user's login.
-        if let Err(RegistryError::Refused { way_out, .. }) = &mut result
-            && !endpoint.mirror
-            && !ask.image.repository.is_empty()
-        {
-            match self.inner.node_logins.get(&ask.image.registry).await {
-                Ok(Some(own)) => return self.ask_with(endpoint, ask, Some(&own)).await,
-                Ok(None) => {}
-                Err(error) => *way_out = format!("repair this node's credential helper: {error}"),
+        match self.ask_with(endpoint, ask, auth).await {
+            // A request without a repository tests a user's login.
+            Err(error) if !endpoint.mirror && !ask.image.repository.is_empty() => {
+                self.retry_as_node(endpoint, ask, error).await
             }
+            result => result,
         }
-        result
+    }
+
+    /// Repeats a request with the node's own login, if it has one and that may help.
+    async fn retry_as_node(
+        &self,
+        endpoint: &Endpoint,
+        ask: &RegistryRequest<'_>,
+        error: RegistryError,
+    ) -> Result<Response, RegistryError> {
+        // Registries give anonymous clients a smaller quota.
+        let may_help =
+            error.wants_login() || matches!(error, RegistryError::Busy { status: 429, .. });
+        let Some(source) = self
+            .inner
+            .node_logins
+            .of(&ask.image.registry)
+            .filter(|_| may_help)
+        else {
+            return Err(error);
+        };
+
+        let fault = match source.login().await {
+            Ok(own) => match self.ask_with(endpoint, ask, Some(&own)).await {
+                Err(RegistryError::Refused { .. }) => {
+                    format!(
+                        "the login from {} lacks access or has expired",
+                        source.program()
+                    )
+                }
+                result => return result,
+            },
+            Err(failure) => failure.to_string(),
+        };
+        Err(error.with_advice(&format!("check this node's credential helper: {fault}")))
     }
 
     async fn ask_with(
