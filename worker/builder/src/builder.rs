@@ -232,11 +232,13 @@ fn build(job: &mut Job<'_>, context: Context) -> Result<Arc<StoredImage>, BuildE
     let limited = options.limits.bundle(Default::default());
     limited.map_err(BuildError::Invalid)?;
     receive::receive(context, job.context, &job.waiter)?;
+    let is_context = |name: &str| job.images.is_context(name);
     let graph = match &options.dockerfile_text {
-        Some(text) => Graph::new(text, options)?,
+        Some(text) => Graph::new(text, options, &is_context)?,
         None => Graph::new(
             &receive::take_dockerfile(job.context, &options.dockerfile)?,
             options,
+            &is_context,
         )?,
     };
     let unused = graph.unused(&options.args).join(", ");

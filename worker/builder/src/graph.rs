@@ -26,13 +26,20 @@ pub struct Graph {
     /// The platform arguments, and those declared before the first stage.
     pub globals: Variables,
     pub target: usize,
+    /// The stages that an additional context replaces. They start from its image, and have no instructions.
+    replaced: BTreeSet<usize>,
     pub budget: Budget,
 }
 
 impl Graph {
-    pub fn new(bytes: &[u8], options: &Options) -> Result<Self, BuildError> {
+    pub fn new(
+        bytes: &[u8],
+        options: &Options,
+        is_context: &dyn Fn(&str) -> bool,
+    ) -> Result<Self, BuildError> {
         let in_file = |error: LineError| error.in_file(&options.dockerfile);
-        let file = dockerfile::parse(bytes).map_err(in_file)?;
+        let mut file = dockerfile::parse(bytes).map_err(in_file)?;
+        let replaced = replace_stages(&mut file.stages, is_context);
         let mut globals = platform_args(&options.platform);
         let last = || file.stages.last()?.base.name.clone();
         let stage = options.target.clone().or_else(last);
@@ -63,6 +70,7 @@ impl Graph {
             file,
             globals,
             target,
+            replaced,
             budget,
         };
         graph.needs().map_err(in_file)?;
@@ -90,6 +98,9 @@ impl Graph {
         };
         stage.from.check_flags()?;
         self.platform(index)?;
+        if self.replaced.contains(&index) {
+            return Ok(image(stage.base.image.clone()));
+        }
         let name = expander.word(&stage.base.image)?;
         match named(&self.file.stages[..index], &name) {
             Some(earlier) => Ok(Origin::Stage(earlier)),
@@ -164,8 +175,22 @@ impl Graph {
 /// # Errors
 /// Names the line of a fault in the Dockerfile.
 pub fn base_images(dockerfile: &[u8], options: &Options) -> Result<BTreeSet<String>, BuildError> {
-    let needs = Graph::new(dockerfile, options)?.needs();
+    let needs = Graph::new(dockerfile, options, &|_| false)?.needs();
     Ok(needs.map_err(|it| it.in_file(&options.dockerfile))?.1)
+}
+
+/// Returns the indexes of the stages that have the name of an additional context.
+fn replace_stages(stages: &mut [Stage], is_context: &dyn Fn(&str) -> bool) -> BTreeSet<usize> {
+    let mut replaced = BTreeSet::new();
+    for (index, stage) in stages.iter_mut().enumerate() {
+        if let Some(name) = stage.base.name.clone().filter(|name| is_context(name)) {
+            stage.from.text = format!("FROM {name}");
+            stage.base.image = name;
+            stage.instructions.clear();
+            replaced.insert(index);
+        }
+    }
+    replaced
 }
 
 /// Of several stages with one name, the last counts.
@@ -229,7 +254,22 @@ mod tests {
             (options(None, &[]), vec![0, 2, 3], vec!["lib", "os:1"]),
             (options(Some("TOOLS"), &[("V", "2")]), vec![0], vec!["os:2"]),
         ] {
-            let graph = Graph::new(FILE.as_bytes(), &options).unwrap();
+            let graph = Graph::new(FILE.as_bytes(), &options, &|_| false).unwrap();
+            let needs = graph.needs().unwrap();
+            assert_eq!(Vec::from_iter(needs.0), stages);
+            assert_eq!(Vec::from_iter(needs.1), images);
+        }
+    }
+
+    #[test]
+    fn a_context_replaces_the_stage_of_its_name_however_that_is_reached() {
+        for (context, target, stages, images) in [
+            ("tools", None, vec![0, 2, 3], vec!["lib", "tools"]),
+            ("compile", None, vec![2, 3], vec!["compile"]),
+            ("compile", Some("compile"), vec![2], vec!["compile"]),
+        ] {
+            let options = options(target, &[]);
+            let graph = Graph::new(FILE.as_bytes(), &options, &|name| name == context).unwrap();
             let needs = graph.needs().unwrap();
             assert_eq!(Vec::from_iter(needs.0), stages);
             assert_eq!(Vec::from_iter(needs.1), images);
@@ -240,7 +280,7 @@ mod tests {
     fn undeclared_arguments_are_found() {
         let args = ["V", "MODE", "TYPO", "http_proxy"].map(|name| (name, "x"));
         let options = options(None, &args);
-        let graph = Graph::new(FILE.as_bytes(), &options).unwrap();
+        let graph = Graph::new(FILE.as_bytes(), &options, &|_| false).unwrap();
         assert_eq!(graph.unused(&options.args), ["TYPO"]);
     }
 
@@ -278,7 +318,7 @@ mod tests {
                 "F:1: invalid platform",
             ),
         ] {
-            let error = Graph::new(text.as_bytes(), &options(target, &[])).unwrap_err();
+            let error = Graph::new(text.as_bytes(), &options(target, &[]), &|_| false).unwrap_err();
             assert!(error.to_string().starts_with(reason), "{error}");
         }
     }

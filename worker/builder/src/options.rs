@@ -103,6 +103,11 @@ pub trait BaseImages: Send + Sync {
         name: &'a str,
         platform: &'a ImagePlatform,
     ) -> BoxFuture<'a, Result<Digest, String>>;
+
+    /// Whether an additional context has this name. Its image then replaces a stage of the same name.
+    fn is_context(&self, _name: &str) -> bool {
+        false
+    }
 }
 
 /// The progress of a build. Steps of different stages overlap.

@@ -156,3 +156,14 @@ fn limits_apply_to_each_step() {
         "{built:?}"
     );
 }
+
+#[test]
+fn a_stage_that_a_context_replaces_does_not_run() {
+    let rig = Rig::new();
+    rig.write("settings", "production");
+    let context = rig.build("FROM scratch\nCOPY settings /").image().digest;
+    rig.store.set_name("given", context).unwrap();
+
+    let file = "FROM missing AS given\nRUN false\nFROM scratch\nCOPY --from=given /settings /";
+    rig.build(file).has(&[("/settings", "644 0:0 production")]);
+}

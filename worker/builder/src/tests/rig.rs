@@ -53,6 +53,10 @@ impl BaseImages for Named {
                 .ok_or(format!("no image {name}"))
         })
     }
+
+    fn is_context(&self, name: &str) -> bool {
+        name == "given"
+    }
 }
 
 /// A finished build.
