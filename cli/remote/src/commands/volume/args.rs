@@ -36,7 +36,7 @@ pub(crate) enum VolumeCommand {
     Move(MoveArgs),
     /// Write the content of a volume of this node to a tar archive.
     ///
-    /// Tasks keep running. Without --consistent, the archive is no snapshot.
+    /// The containers that write to it are frozen for a moment, so the archive has the data of one instant.
     #[command(after_help = "Example:\n  skep volume backup shop_rows -o rows.tar")]
     Backup(BackupArgs),
     /// Fill a new or empty volume of this node from a tar archive.
@@ -60,11 +60,11 @@ pub(crate) struct BackupArgs {
     /// Save this node's copy even if another node has newer data.
     #[arg(long)]
     pub allow_outdated: bool,
-    /// Freeze the containers that write to it for a moment, and save it as it was at that instant.
-    #[arg(long)]
+    /// With false, read the files as they change, which needs no pause and no temporary copy.
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = clap::ArgAction::Set)]
     pub consistent: bool,
-    /// Fail rather than freeze them for longer than this [default: 2s].
-    #[arg(long, value_name = "DURATION", requires = "consistent", value_parser = BackupOptions::parse_max_pause)]
+    /// Fail rather than freeze the containers for longer than this [default: 2s].
+    #[arg(long, value_name = "DURATION", value_parser = BackupOptions::parse_max_pause)]
     pub max_pause: Option<std::time::Duration>,
 }
 

@@ -64,39 +64,32 @@ pub(super) async fn capture(client: &Client, args: BackupArgs) -> anyhow::Result
     };
 
     archive.finish()?;
-    output::notice(&format!(
-        "Its writers were paused for {}.",
-        duration_text(Duration::from_millis(pause_ms))
-    ));
+    if pause_ms > 0 {
+        output::notice(&format!(
+            "Its writers were paused for {}.",
+            duration_text(Duration::from_millis(pause_ms))
+        ));
+    }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Saves a volume while its files may change.
 pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
+    if args.max_pause.is_some() {
+        bail!("--max-pause has no effect with --consistent=false, which pauses nothing");
+    }
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
-    let name = args.name;
-    let message = wire::BackUpVolumeRequest { name: name.clone() };
+    let message = wire::BackUpVolumeRequest { name: args.name };
     let mut chunks = client.stream(rpc::BACK_UP_VOLUME, &message).await?;
-    let summary = loop {
+    loop {
         let chunk = chunks.message().await?;
         let chunk = chunk.context("the daemon ended the backup before it finished")?;
         archive.write(&chunk.bytes)?;
-        if let Some(summary) = chunk.summary {
-            break summary;
+        if chunk.summary.is_some() {
+            break;
         }
-    };
+    }
     archive.finish()?;
-    if !summary.users.is_empty() {
-        output::notice(&format!(
-            "Warning: volume {name} is in use by {}, so the backup may be inconsistent; use --consistent",
-            summary.users.join(", ")
-        ));
-    }
-    if summary.changed_files > 0 {
-        output::notice(&format!(
-            "Warning: {} of the files changed while they were read",
-            summary.changed_files
-        ));
-    }
     Ok(ExitCode::SUCCESS)
 }
 
