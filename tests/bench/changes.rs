@@ -141,7 +141,7 @@ impl ServiceUpdater {
     pub async fn change(&mut self) -> Result<(), tonic::Status> {
         self.count += 1;
         let mut spec = builders::service_spec(&self.name, 0, builders::task_spec());
-        spec.labels = BTreeMap::from([("count".to_owned(), self.count.to_string())]);
+        spec.labels = BTreeMap::from([("count".to_owned(), self.count.to_string())]).into();
         let message = wire::UpdateServiceRequest {
             request: request(),
             reference: self.name.clone(),

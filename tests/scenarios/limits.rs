@@ -70,10 +70,10 @@ const CASES: [(&str, Limit, Build); 18] = [
         spec.labels = numbered(size).map(|it| (it, text(1))).collect()
     }),
     ("--label", limits::LABEL_KEY, |spec, size, _| {
-        spec.labels = BTreeMap::from([(text(size), text(1))])
+        spec.labels = BTreeMap::from([(text(size), text(1))]).into()
     }),
     ("--label", limits::LABELS_SIZE, |spec, size, _| {
-        spec.labels = BTreeMap::from([(text(1), text(size - 1))])
+        spec.labels = BTreeMap::from([(text(1), text(size - 1))]).into()
     }),
     ("--user", limits::TEXT, |spec, size, _| {
         spec.task.container.user = Some(text(size))
@@ -126,7 +126,7 @@ const CASES: [(&str, Limit, Build); 18] = [
         spec.task.spread = numbered(size).map(Key::Label).collect()
     }),
     ("--env", limits::ARGUMENT, |spec, size, _| {
-        spec.labels = BTreeMap::from([(text(1), text(size - 2))]);
+        spec.labels = BTreeMap::from([(text(1), text(size - 2))]).into();
         spec.task.container.env = vec!["A={{.Service.Labels.x}}".to_owned()];
     }),
 ];

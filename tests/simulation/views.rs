@@ -213,7 +213,7 @@ fn a_task_stays_assigned_until_it_has_finished_and_is_marked_for_removal() {
 #[test]
 fn a_task_of_an_earlier_spec_expands_the_labels_of_that_spec() {
     let version = |number: &str, spec: &mut ServiceSpec| {
-        spec.labels = [("version".into(), number.into())].into();
+        spec.labels.insert("version".into(), number.into());
         spec.task.container.env = vec![format!("V{number}={{{{.Service.Name}}}}")];
     };
     let mut bench = running(1, 1, |it| version("1", it));

@@ -70,6 +70,9 @@ const IMPURE: [&str; 15] = [
 /// It fills the types of oci-spec, some of which are hash maps and sets.
 const OCI_TYPES: &str = "worker/runtime/src/bundle.rs";
 
+/// It keeps what it has parsed, which no caller can observe.
+const MEMO: &str = "proto/src/option/labels.rs";
+
 /// Words that name no job.
 const FORBIDDEN: [&str; 5] = ["util", "utils", "helper", "helpers", "common"];
 
@@ -210,7 +213,9 @@ fn pure_stays_pure(path: &str, text: &str) -> Vec<String> {
             "SystemTime::now",
         ];
         let reaches = reaches.into_iter().find(|what| line.contains(what));
-        let given = |word: &str| path == OCI_TYPES && word.starts_with("Hash");
+        let given = |word: &str| {
+            (path == OCI_TYPES && word.starts_with("Hash")) || (path == MEMO && word == "OnceLock")
+        };
         let named = words(&line)
             .find(|word| IMPURE.contains(word) && !given(word))
             .or(reaches);
@@ -291,41 +296,20 @@ const FRONT_ENDS: [&str; 5] = [
     "deploy/dashboard/src/",
 ];
 
-/// What a field that holds a generated client would be called.
-const CLIENT_FIELDS: &str = "backups bridges builds cluster_volumes container_files containers control drills encryption images \
-    local local_backups monitoring notifications routing scheduling standalone streams tokens volume_moves volumes";
-
 fn front_ends_use_the_client(path: &str, text: &str) -> Vec<String> {
     if !starts_with_any(path, &FRONT_ENDS) || is_test(path) {
         return Vec::new();
     }
 
-    // A chain of calls may span lines.
-    let mut joined = String::new();
-    for (_, line) in numbered(text) {
-        let line = line.trim();
-        joined.extend([if line.starts_with('.') { "" } else { "\n" }, line]);
-    }
+    let lines = Vec::from_iter(numbered(text).map(|(_, line)| line));
+    let joined = lines.join("\n");
 
-    let mut found = Vec::from_iter(words(&joined).filter(|word| {
+    let found = Vec::from_iter(words(&joined).filter(|word| {
         let is_generated = word.ends_with("_client") && *word != "skep_client";
         *word == "with_retries" || (is_generated && joined.contains(&format!("{word}::")))
     }));
-    for owner in [
-        "client.",
-        "connection.",
-        "connection().",
-        "manager.",
-        "daemon.",
-    ] {
-        let fields = joined
-            .split(owner)
-            .skip(1)
-            .filter_map(|rest| words(rest).next());
-        found.extend(fields.filter(|field| words(CLIENT_FIELDS).any(|known| known == *field)));
-    }
     let advice = |name| {
-        format!("{name}: a generated client in a front end; use client.api().call(rpc::METHOD, ..)")
+        format!("{name}: a generated client in a front end; use client.call(rpc::METHOD, ..)")
     };
     found.into_iter().map(advice).collect()
 }

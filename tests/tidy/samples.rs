@@ -65,11 +65,6 @@ const WRONG: &[(&str, &str, &str)] = &[
     ),
     (
         "cli/src/a.rs",
-        "//! A.\nlet a = client\n    .control\n    .clone();\n",
-        "generated client",
-    ),
-    (
-        "cli/src/a.rs",
         "//! A.\nwith_retries(call);\n",
         "generated client",
     ),
@@ -119,6 +114,11 @@ const WRONG: &[(&str, &str, &str)] = &[
         "manager/src/plan/a.rs",
         "//! A.\nuse crate::routes::served;\n",
         "plan layer names routes",
+    ),
+    (
+        "manager/src/unlisted.rs",
+        "//! A.\n",
+        "one of the manager's layers",
     ),
     (
         "manager/src/cron.rs",

@@ -37,7 +37,7 @@ fn list_options_add_and_remove_entries() {
     let new = after(&["--env-add", "B=3", "--env-add", "C=4", "--env-rm", "A"]);
     assert_eq!(new.task.container.env, ["B=3", "C=4"]);
     let new = after(&["--label-rm", "x", "--label-add", "a=b"]);
-    assert_eq!(new.labels, [("a".to_owned(), "b".to_owned())].into());
+    assert_eq!(*new.labels, [("a".to_owned(), "b".to_owned())].into());
     let new = after(&["--publish-rm", "80", "--publish-add", "9090:90"]);
     assert_eq!(new.ports, crate::args::read::ports("9090:90").unwrap());
     let new = after(&["--publish-add", "8080:81"]);
