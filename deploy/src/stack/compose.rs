@@ -1,7 +1,7 @@
 //! Reads compose files: schema 3.x and the Compose Specification.
 //!
-//! A file goes through `parse` → `keys` (rejects unknown ones) → `interpolate` → `canonical` (long forms) → `extend` →
-//! `merge` with the other files → `project` (profiles, service environment, references, order) → `write`. Every value
+//! A file goes through `parse` → `keys` (rejects unknown ones) → `tags` → `interpolate` → `canonical` (long forms) →
+//! `include` → `extend` → `merge` with the other files → `project` (profiles, references, order) → `write`. Every value
 //! keeps its source location, so errors name the file, line and column.
 
 mod budget;
@@ -15,13 +15,15 @@ mod order;
 mod parse;
 mod project;
 mod route;
+mod service_files;
+mod tags;
 pub mod tree;
 mod uninterpolated;
 mod variables;
 mod write;
 
-pub use canonical::BUILD_DIRECTORY;
 pub use input::{ProjectEnv, Request};
+pub(in crate::stack) use load::Contents;
 pub use load::Project;
 pub use order::order;
 pub(crate) use route::route_text;

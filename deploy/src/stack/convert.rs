@@ -83,7 +83,7 @@ pub fn convert(
             key,
             &fields,
             &names,
-            &project.variables.0,
+            &project.contents,
             &read,
         )?;
         names.secrets.insert(key.to_owned(), secret.name.clone());
@@ -95,7 +95,7 @@ pub fn convert(
             key,
             &fields,
             &names,
-            &project.variables.0,
+            &project.contents,
             &read,
         )?;
         names.configs.insert(key.to_owned(), config.name.clone());

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::sync::Arc;
 
+/// Looks like a space, and comes with text that is copied from a web page.
+pub(super) const NO_BREAK_SPACE: char = '\u{a0}';
+
 /// A location in a file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SourceLocation {
@@ -22,6 +25,22 @@ impl SourceLocation {
             line: 0,
             column: 0,
         }
+    }
+
+    /// Returns the location of the first byte offset that `find` returns for a line of `text`.
+    pub(super) fn of_first(
+        file: &str,
+        text: &str,
+        find: fn(&str) -> Option<usize>,
+    ) -> Option<Self> {
+        text.lines().enumerate().find_map(|(index, line)| {
+            let before = line.get(..find(line)?)?;
+            Some(Self {
+                file: file.into(),
+                line: index + 1,
+                column: before.chars().count() + 1,
+            })
+        })
     }
 }
 
@@ -45,11 +64,16 @@ pub struct ComposeError {
 }
 
 impl ComposeError {
-    /// Creates an error at a location.
+    /// Creates an error at a location. A no-break space in a value that it quotes is made visible, as the likely cause.
     pub fn new(at: &SourceLocation, text: impl Into<String>) -> Self {
+        let mut text: String = text.into();
+        if text.contains(NO_BREAK_SPACE) {
+            text = text.replace(NO_BREAK_SPACE, "<U+00A0>");
+            text.push_str("; U+00A0 is a no-break space: replace it with an ordinary space");
+        }
         Self {
             at: at.clone(),
-            text: text.into(),
+            text,
         }
     }
 }

@@ -83,7 +83,7 @@ fn our_examples_are_read() {
             variables: Default::default(),
             directory,
         };
-        let (project, _) = load_builds("example", &Request::default(), &around).unwrap();
+        let (project, _) = load_builds(&Request::default(), &around).unwrap();
         let wanted = convert("example", &project, &around).unwrap();
         assert!(!wanted.services.is_empty());
         let mut warnings = [project.warnings, wanted.warnings].concat();

@@ -17,6 +17,7 @@ pub struct Fixture {
     pub profiles: BTreeSet<String>,
     pub env_files: Vec<PathBuf>,
     pub named: Vec<PathBuf>,
+    pub stack: Option<String>,
 }
 
 impl Fixture {
@@ -73,6 +74,7 @@ impl Fixture {
     /// The project, or the trouble as a user reads it.
     pub fn project(&self) -> Result<Project, String> {
         let request = Request {
+            stack: self.stack.clone(),
             files: self.named.clone(),
             env_files: self.env_files.clone(),
             profiles: self.profiles.clone(),

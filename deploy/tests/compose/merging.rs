@@ -155,12 +155,14 @@ fn files_are_included_with_their_own_directory_and_variables() {
         "{text}"
     );
     assert!(text.contains("image: y"), "{text}");
-    let twice = Fixture::new("include: [one.yaml]\nservices: {a: {image: x}}")
-        .file("one.yaml", "services: {a: {image: other}}");
-    let error = twice.project().unwrap_err();
+    let twice = Fixture::new("include: [one.yaml, two.yaml]")
+        .file("one.yaml", "services: {a: {image: first}}")
+        .file("two.yaml", "services: {a: {image: second}}");
+    assert!(twice.config().contains("image: first"));
     assert!(
-        error.contains("services.a: an included file defines it too, at"),
-        "{error}"
+        twice
+            .warnings()
+            .contains("services.a: another included file defines it too, at")
     );
 }
 

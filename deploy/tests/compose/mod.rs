@@ -14,6 +14,7 @@ mod interpolation;
 mod limits;
 mod merging;
 mod plans;
+mod projects;
 mod refused;
 mod services;
 mod shared;

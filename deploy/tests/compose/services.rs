@@ -145,7 +145,7 @@ fn container_settings_are_converted() {
         ("shm_size: 128m", "shm_size: Some(134217728)"),
         ("cpu_shares: 512\ncpu_quota: -1", "cpu_shares: 512"),
         ("mem_limit: 8m\nmemswap_limit: 9m", "Bytes(1048576)"),
-        ("ipc: shareable\npid: service:db", "ipc: Shareable"),
+        ("ipc: shareable", "ipc: Shareable"),
     ] {
         container(lines, &[expected]);
     }

@@ -4,18 +4,15 @@ mod lists;
 mod ports;
 mod volumes;
 
+pub use lists::complete_dependency;
 pub use ports::charge_ports;
 
 use std::cell::RefCell;
 use std::path::{Component, Path, PathBuf};
 
 use super::keys::join;
-use super::tree::{Entry, Map, MergeTag, Node, Value};
+use super::tree::{Entry, Map, Node, Value};
 use crate::stack::location::ComposeError;
-
-/// A key that normalization adds to a `build` section: the directory that is its context if it names none. A later file
-/// that names none must not override the context of an earlier one.
-pub const BUILD_DIRECTORY: &str = "x-skep-directory";
 
 /// The base for resolving the relative paths of a file, and the warnings about its short forms.
 #[derive(Clone, Debug)]
@@ -101,12 +98,7 @@ pub fn file(root: &mut Node, base: &PathBase) -> Result<(), ComposeError> {
 type Normalizer = fn(&mut Node, &str, &PathBase) -> Result<(), ComposeError>;
 
 fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeError> {
-    if node.mark == MergeTag::Reset {
-        return Ok(());
-    }
-    let Value::Map(map) = &mut node.value else {
-        return Err(node.unlike(path, "a map"));
-    };
+    let map = named(node, path)?;
     for key in ["command", "entrypoint"] {
         if !map
             .get(key)
@@ -134,9 +126,11 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     change(map, "security_opt", path, |node, path| {
         lists::security_options(node, path, base)
     })?;
-    change(map, "env_file", path, |node, path| {
-        lists::env_files(node, path, base)
-    })?;
+    for key in ["env_file", "label_file"] {
+        change(map, key, path, |node, path| {
+            lists::env_files(node, path, base)
+        })?;
+    }
     change(map, "extends", path, |node, path| {
         lists::extends(node, path, base)
     })?;
@@ -192,8 +186,6 @@ fn build(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeErr
     change(map, "args", path, lists::variables)?;
     change(map, "labels", path, lists::table)?;
     change(map, "secrets", path, lists::uses)?;
-    let directory = Node::text(&at, base.absolute("."));
-    map.insert(BUILD_DIRECTORY.into(), Entry::new(directory));
     Ok(node)
 }
 
@@ -256,7 +248,7 @@ fn external(map: &mut Map, path: &str) -> Result<(), ComposeError> {
     Ok(())
 }
 
-/// Replaces a key's value if it is present and not null, keeping its merge tag.
+/// Replaces a key's value if it is present and not null.
 fn change(
     map: &mut Map,
     key: &str,
@@ -266,15 +258,9 @@ fn change(
     let Some(entry) = map.get_mut(key) else {
         return Ok(());
     };
-    let mark = entry.node.mark;
-    if mark == MergeTag::Reset || entry.node.is_null() {
-        return Ok(());
+    if !entry.node.is_null() {
+        entry.node = new(entry.node.clone(), &join(path, key))?;
     }
-    let node = entry.node.clone();
-    entry.node = Node {
-        mark,
-        ..new(node, &join(path, key))?
-    };
     Ok(())
 }
 

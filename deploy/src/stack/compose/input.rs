@@ -19,11 +19,14 @@ pub struct ProjectEnv<'a> {
 /// What to load.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
-    /// Compose files; the first one's directory is the project directory. `-` is the standard input.
+    /// The stack's name, in place of `COMPOSE_PROJECT_NAME` and the files' `name`.
+    pub stack: Option<String>,
+    /// Compose files, in place of `COMPOSE_FILE`; the first one's directory is the project directory. `-` is the standard
+    /// input.
     pub files: Vec<PathBuf>,
-    /// Environment files to use instead of `.env`.
+    /// Environment files to use instead of `COMPOSE_ENV_FILES` or `.env`.
     pub env_files: Vec<PathBuf>,
-    /// Profiles to enable; `*` enables all.
+    /// Profiles to enable, in place of `COMPOSE_PROFILES`; `*` enables all.
     pub profiles: BTreeSet<String>,
 }
 
@@ -37,8 +40,13 @@ pub(super) fn unreadable(at: &SourceLocation, file: &str, error: &io::Error) -> 
 }
 
 pub(super) fn decode(bytes: &[u8], file: &str) -> Result<String, ComposeError> {
-    skep_proto::text::decode(bytes).ok_or_else(|| {
-        let text = "the file is not UTF-8, nor UTF-16 with a byte-order mark";
-        ComposeError::new(&SourceLocation::whole(file), text)
-    })
+    let (text, is_exact) = skep_proto::text::decode_lossy(bytes);
+    if is_exact {
+        return Ok(text);
+    }
+    let at = SourceLocation::of_first(file, &text, |line| line.find(char::REPLACEMENT_CHARACTER));
+    Err(ComposeError::new(
+        &at.unwrap_or_else(|| SourceLocation::whole(file)),
+        "the file is not UTF-8, nor UTF-16 with a byte-order mark; save it as UTF-8",
+    ))
 }

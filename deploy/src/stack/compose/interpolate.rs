@@ -14,6 +14,9 @@ use crate::stack::location::{ComposeError, SourceLocation};
 /// Returns the value of a variable.
 pub type Lookup<'a> = &'a dyn Fn(&str) -> Option<&'a str>;
 
+/// The variable that holds the stack's name.
+pub const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
+
 /// What interpolation came across.
 #[derive(Default, Debug)]
 pub struct Findings {
@@ -23,6 +26,8 @@ pub struct Findings {
     pub used: BTreeSet<String>,
     /// Warnings about values that one of Docker's tools reads differently.
     pub differences: BTreeSet<String>,
+    /// Whether the project never sets its name, so that `docker stack` finds [`PROJECT_NAME`] unset.
+    pub is_name_implied: bool,
 }
 
 /// Interpolates variables in all values below `node`; keys are unchanged.
@@ -82,6 +87,16 @@ fn value(
     at: &SourceLocation,
     unset: UnsetInDefault,
 ) -> Result<String, ComposeError> {
+    // Such a default may name a volume that has data.
+    let has_default = |operator| text.contains(&format!("${{{PROJECT_NAME}{operator}"));
+    let keeps_default = findings.is_name_implied && (has_default(":-") || has_default("-"));
+    if keeps_default {
+        findings.differences.insert(format!(
+            "{at}: the default of {PROJECT_NAME} is used, as in docker stack; remove the default to get the stack's name"
+        ));
+    }
+    let known = &|name: &str| known(name).filter(|_| !keeps_default || name != PROJECT_NAME);
+
     let (own, is_malformed) = scan(text, known, findings, budget, at, unset);
     if own.is_err() && !is_malformed {
         return own;

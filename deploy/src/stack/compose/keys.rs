@@ -1,10 +1,13 @@
-//! Checks the keys of a compose file: each is supported, ignored or unknown. Pure.
+//! Checks the keys of a compose file: each is supported, ignored, refused or unknown. Pure.
 //!
 //! The names are those of the Compose Specification and of schema 3.x.
 
+mod refused;
 mod table;
 
-use super::tree::{Map, Node, Value};
+use refused::Refused;
+
+use super::tree::{Map, MergeTag, Node, Value};
 use crate::stack::location::{ComposeError, nearest};
 
 /// The keys that a map may have.
@@ -13,6 +16,8 @@ pub struct MapSchema {
     applies: &'static [(&'static str, ValueSchema)],
     /// Keys that the specification defines but that do not apply to a cluster.
     ignored: &'static [&'static str],
+    /// Keys that change what runs, and that cannot be applied.
+    refused: &'static [Refused],
 }
 
 /// The schema of a key's value.
@@ -33,49 +38,72 @@ pub enum ValueSchema {
 /// Fails at the first unknown key, suggesting the nearest known one.
 pub fn check(root: &mut Node, kept: &[&str]) -> Result<Vec<String>, ComposeError> {
     let mut ignored = Vec::new();
-    walk(root, &table::FILE, "", kept, &mut ignored)?;
+    walk(root, &table::FILE, "", &mut |map, shape, path| {
+        known(map, shape, path)?;
+        map.retain(|key, entry| {
+            let drop = shape.ignored.contains(&key.as_str()) && !kept.contains(&key.as_str());
+            if drop && entry.node.mark != MergeTag::Reset {
+                ignored.push(join(path, key));
+            }
+            !drop
+        });
+        Ok(())
+    })?;
     Ok(ignored)
 }
+
+/// Checks a merged project for refused keys. One that a later file resets, or that only a disabled service has, is gone by
+/// then.
+///
+/// # Errors
+/// Fails at the first such key, with the edit.
+pub fn refuse(root: &mut Node) -> Result<(), ComposeError> {
+    walk(root, &table::FILE, "", &mut |map, shape, path| {
+        for refused in shape.refused {
+            if let Some(entry) = map.remove(refused.key)
+                && refused.has_effect(&entry.node)
+            {
+                let path = join(path, refused.key);
+                let text = format!("{path} is not supported: {}", refused.advice);
+                return Err(ComposeError::new(&entry.at, text));
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Gets a map with its schema and its path.
+type Visitor<'a> = dyn FnMut(&mut Map, &'static MapSchema, &str) -> Result<(), ComposeError> + 'a;
 
 fn walk(
     node: &mut Node,
     shape: &'static MapSchema,
     path: &str,
-    kept: &[&str],
-    ignored: &mut Vec<String>,
+    visit: &mut Visitor<'_>,
 ) -> Result<(), ComposeError> {
     // Short forms are validated where they are used.
     let Value::Map(map) = &mut node.value else {
         return Ok(());
     };
-    known(map, shape, path)?;
-    map.retain(|key, _| {
-        let drop = shape.ignored.contains(&key.as_str()) && !kept.contains(&key.as_str());
-        if drop {
-            ignored.push(join(path, key));
-        }
-        !drop
-    });
+    visit(map, shape, path)?;
     for (key, below) in shape.applies {
         let Some(entry) = map.get_mut(*key) else {
             continue;
         };
         let path = join(path, key);
         match (below, &mut entry.node.value) {
-            (ValueSchema::Map(shape), Value::Map(_)) => {
-                walk(&mut entry.node, shape, &path, kept, ignored)?
-            }
+            (ValueSchema::Map(shape), Value::Map(_)) => walk(&mut entry.node, shape, &path, visit)?,
             (ValueSchema::Named(shape), Value::Map(named)) => {
                 for (name, entry) in named {
                     if name.starts_with("x-") && path != "services" {
                         continue;
                     }
-                    walk(&mut entry.node, shape, &join(&path, name), kept, ignored)?;
+                    walk(&mut entry.node, shape, &join(&path, name), visit)?;
                 }
             }
             (ValueSchema::Listed(shape), Value::List(list)) => {
                 for node in list {
-                    walk(node, shape, &path, kept, ignored)?;
+                    walk(node, shape, &path, visit)?;
                 }
             }
             _ => {}
@@ -87,7 +115,8 @@ fn walk(
 fn known(map: &Map, shape: &'static MapSchema, path: &str) -> Result<(), ComposeError> {
     let names = || {
         let applies = shape.applies.iter().map(|(name, _)| *name);
-        applies.chain(shape.ignored.iter().copied())
+        let refused = shape.refused.iter().map(|refused| refused.key);
+        applies.chain(shape.ignored.iter().copied()).chain(refused)
     };
     for (key, entry) in map {
         // Other tools own the other extensions, but a misplaced one of skep's would be silently without effect.

@@ -1,38 +1,40 @@
 //! Loads a project: reads its files, resolves `include` and `extends`, interpolates variables and merges. Pure.
 
+mod complete;
 mod extend;
+mod include;
+mod select;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use skep_proto::limits::{INCLUDE_DEPTH, STACK_READS};
+pub(in crate::stack) use complete::Contents;
+use skep_proto::limits::STACK_READS;
 
 use super::budget::Budget;
 use super::canonical::{self, PathBase};
 use super::input::{ProjectEnv, Request, decode, unreadable};
-use super::interpolate::{Findings, interpolate};
-use super::tree::{Entry, Map, Node, Value};
+use super::interpolate::{Findings, PROJECT_NAME, interpolate};
+use super::service_files::ServiceFiles;
+use super::tags::Tags;
+use super::tree::{Entry, Node, Value};
 use super::variables::EnvFile;
 use super::{keys, merge, parse, project, uninterpolated};
 use crate::stack::location::{ComposeError, SourceLocation};
-
-/// The files to look for if none is given; the first that exists is used.
-const DEFAULT_FILES: [&str; 4] = [
-    "compose.yaml",
-    "compose.yml",
-    "docker-compose.yaml",
-    "docker-compose.yml",
-];
 
 /// A project, normalized to long forms.
 #[derive(Clone, Debug)]
 pub struct Project {
     /// The merged document.
     pub(in crate::stack) root: Node,
-    /// The environment plus `.env`; secrets and configs may take their content from it.
-    pub(in crate::stack) variables: Variables,
+    /// The variables that secrets and configs take their content from.
+    pub(in crate::stack) contents: Contents,
+    /// The stack's name: from the request, `COMPOSE_PROJECT_NAME` or the files.
+    pub name: Option<String>,
+    /// The Compose files that were merged, as the user named them.
+    pub files: Vec<PathBuf>,
     /// The paths of the keys that were ignored.
     ignored: Vec<String>,
     /// Warnings for the user.
@@ -66,22 +68,14 @@ impl Project {
     }
 }
 
-/// Variables by name. Their values may be secrets and are never shown.
-#[derive(Clone, Default)]
-pub(in crate::stack) struct Variables(pub(in crate::stack) BTreeMap<String, String>);
-
-impl std::fmt::Debug for Variables {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_set().entries(self.0.keys()).finish()
-    }
-}
-
 impl Project {
     /// Wraps a tree that was built in long form rather than loaded.
     pub(crate) fn of(root: Node) -> Self {
         Self {
             root,
-            variables: Variables::default(),
+            contents: Contents::default(),
+            name: None,
+            files: Vec::new(),
             ignored: Vec::new(),
             warnings: Vec::new(),
         }
@@ -138,39 +132,58 @@ impl Project {
             variables: around.variables.clone(),
             directory: around.directory.clone(),
         };
-        let files = named_or_found(request, around)?;
-        let first = files.first().cloned().unwrap_or_default();
-        let directory = canonical::directory_of(&around.directory.join(&first));
         let mut loader = Loader {
             around,
             findings: Findings::default(),
             from_dotenv: BTreeSet::new(),
             kept: if builds { &["build"] } else { &[] },
             ignored: Vec::new(),
-            lost: Vec::new(),
+            notes: Vec::new(),
+            contents: Contents::default(),
             keeps_variables,
             depth: 0,
             budget: Budget::default(),
         };
-        let env_files = request.env_files.iter();
-        let env_files: Vec<PathBuf> = env_files.map(|file| around.directory.join(file)).collect();
-        let names = loader.variables(&directory, &env_files, &around.variables)?;
-        let root = loader.files(&files, &directory, &names)?;
+
+        let mut selection = select::files(&mut loader, request)?;
+        let files = loader.parse_all(&selection.files)?;
+        if let [file] = &files[..]
+            && file.documents.is_empty()
+        {
+            let at = SourceLocation::whole(&file.path.to_string_lossy());
+            return Err(ComposeError::new(
+                &at,
+                "the file is empty; it needs services",
+            ));
+        }
         if keeps_variables {
+            let root = loader.merge(files, &selection.directory, &selection.variables)?;
             let project = Self {
                 warnings: loader.warnings(),
                 ..Self::of(uninterpolated::finish(root)?)
             };
             return Ok((project, None));
         }
-        loader.findings.used.extend(project::bare_names(&root));
+
+        let name = select::name(&mut loader, request, &files, &mut selection)?;
+        let root = loader.merge(files, &selection.directory, &selection.variables)?;
         let mut warnings = loader.warnings();
+        if loader.findings.used.contains(PROJECT_NAME) {
+            warnings.extend(name.warning);
+        }
+
         let secrets = root.get("secrets").cloned();
-        let root = project::finish(root, request, around, &names, &mut warnings, &loader.budget)?;
-        let variables = Variables(names);
+        let profiles = select::profiles(request, &selection.variables);
+        let service_files = ServiceFiles {
+            around,
+            variables: &selection.variables,
+            budget: &loader.budget,
+        };
         let project = Self {
-            root,
-            variables,
+            root: project::finish(root, &profiles, &service_files, &mut warnings)?,
+            contents: loader.contents,
+            name: name.stack,
+            files: selection.files,
             ignored: loader.ignored,
             warnings,
         };
@@ -178,50 +191,40 @@ impl Project {
     }
 }
 
-fn named_or_found(
-    request: &Request,
-    around: &ProjectEnv<'_>,
-) -> Result<Vec<PathBuf>, ComposeError> {
-    if !request.files.is_empty() {
-        return Ok(request.files.clone());
-    }
-    // One that is too large is not passed over for the next.
-    let found =
-        DEFAULT_FILES
-            .iter()
-            .find(|name| match (around.read)(&around.directory.join(name)) {
-                Ok(_) => true,
-                Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
-            });
-    found.map(|name| vec![PathBuf::from(name)]).ok_or_else(|| {
-        let place = SourceLocation::whole(&around.directory.to_string_lossy());
-        let names = DEFAULT_FILES.join(", ");
-        ComposeError::new(
-            &place,
-            format!("there is none of the default compose files ({names}); specify a file with -c"),
-        )
-    })
+/// A file as YAML.
+struct ParsedFile {
+    /// As the user named it.
+    path: PathBuf,
+    /// Those that are not empty.
+    documents: Vec<Node>,
+}
+
+/// A document in long form, with the tags that it had.
+struct Document {
+    root: Node,
+    tags: Tags,
 }
 
 /// Reads files and collects warnings about them.
-pub(super) struct Loader<'a> {
-    pub(super) around: &'a ProjectEnv<'a>,
+struct Loader<'a> {
+    around: &'a ProjectEnv<'a>,
     findings: Findings,
     /// The variables that only a `.env` which was not asked for sets.
     from_dotenv: BTreeSet<String>,
     /// Keys that are usually ignored, but not in this load.
     kept: &'static [&'static str],
     ignored: Vec<String>,
-    /// Warnings about environment files.
-    lost: Vec<String>,
+    /// Warnings about environment files and included files.
+    notes: Vec<String>,
+    contents: Contents,
     keeps_variables: bool,
     depth: usize,
-    pub(super) budget: Budget,
+    budget: Budget,
 }
 
 impl Loader<'_> {
     fn warnings(&mut self) -> Vec<String> {
-        let mut warnings = std::mem::take(&mut self.lost);
+        let mut warnings = std::mem::take(&mut self.notes);
         self.ignored.sort();
         self.ignored.dedup();
         if !self.ignored.is_empty() {
@@ -255,11 +258,16 @@ impl Loader<'_> {
         known: &BTreeMap<String, String>,
     ) -> Result<BTreeMap<String, String>, ComposeError> {
         let default = [directory.join(".env")];
-        let (files, optional) = if files.is_empty() {
-            (&default[..], true)
+        let optional = files.is_empty();
+        let disabled = self.around.variables.get("COMPOSE_DISABLE_ENV_FILE");
+        let is_disabled =
+            disabled.is_some_and(|text| text == "1" || text.eq_ignore_ascii_case("true"));
+        let files = if optional && !(is_disabled && self.depth == 0) {
+            &default[..]
         } else {
-            (files, false)
+            files
         };
+
         let mut found = BTreeMap::new();
         for file in files {
             let shown = file.to_string_lossy();
@@ -282,10 +290,11 @@ impl Loader<'_> {
             let source = EnvFile {
                 file: &shown,
                 known,
+                service: &BTreeMap::new(),
                 earlier: &found,
                 budget: &self.budget,
             };
-            let read = source.dotenv(&decode(&bytes, &shown)?, &mut self.lost)?;
+            let read = source.dotenv(&decode(&bytes, &shown)?, &mut self.notes)?;
             found.extend(read);
         }
         if optional && self.depth == 0 {
@@ -301,200 +310,81 @@ impl Loader<'_> {
         Ok(found)
     }
 
-    /// Merges files in order, and adds what they include.
-    fn files(
+    fn parse_all(&self, paths: &[PathBuf]) -> Result<Vec<ParsedFile>, ComposeError> {
+        paths.iter().map(|path| self.parse(path)).collect()
+    }
+
+    fn parse(&self, path: &Path) -> Result<ParsedFile, ComposeError> {
+        let shown = path.to_string_lossy();
+        let at = SourceLocation::whole(&shown);
+        let bytes = (self.around.read)(&self.around.directory.join(path))
+            .map_err(|error| unreadable(&at, &shown, &error))?;
+        self.budget.charge(&at, bytes.len())?;
+
+        let mut documents = parse::parse(&shown, &decode(&bytes, &shown)?, &self.budget)?;
+        documents.retain(|document| !document.is_null());
+        Ok(ParsedFile {
+            path: path.to_owned(),
+            documents,
+        })
+    }
+
+    /// Merges the files of one project in order. Each document first takes in what it includes and extends.
+    fn merge(
         &mut self,
-        files: &[PathBuf],
+        files: Vec<ParsedFile>,
         directory: &Path,
         names: &BTreeMap<String, String>,
     ) -> Result<Node, ComposeError> {
-        let mut whole: Option<Node> = None;
+        let mut whole = Node::map(&SourceLocation::whole(&directory.to_string_lossy()), []);
         for file in files {
-            let path = self.around.directory.join(file);
-            for document in self.documents(&path, file, directory, names)? {
-                let document = extend::apply(self, document, &path, names)?;
-                whole = Some(match whole {
-                    None => document,
-                    Some(before) => merge::merge(before, document),
-                });
+            let path = self.around.directory.join(&file.path);
+            for root in file.documents {
+                let document = self.normalize(root, directory, names)?;
+                let mut document = include::apply(self, document, directory, names)?;
+                extend::apply(self, &mut document, &path, names)?;
+                document.tags.remove_from(&mut whole);
+                whole = merge::merge(whole, document.root);
             }
         }
-        let mut whole = whole.unwrap_or_else(|| {
-            Node::new(&SourceLocation::whole("nothing"), Value::Map(Map::new()))
-        });
-        self.include(&mut whole, directory, names)?;
+
+        complete::defaults(&mut whole, &self.path_base(directory, names));
+        if !self.keeps_variables {
+            complete::variables(self, &mut whole, names)?;
+        }
         Ok(whole)
     }
 
-    /// Loads the documents of one file, in long form.
-    pub(super) fn documents(
+    /// Checks and interpolates a document, and converts it to long form.
+    fn normalize(
         &mut self,
-        path: &Path,
-        shown: &Path,
+        mut root: Node,
         directory: &Path,
         names: &BTreeMap<String, String>,
-    ) -> Result<Vec<Node>, ComposeError> {
-        let shown = shown.to_string_lossy();
-        let bytes = (self.around.read)(path)
-            .map_err(|error| unreadable(&SourceLocation::whole(&shown), &shown, &error))?;
-        self.budget
-            .charge(&SourceLocation::whole(&shown), bytes.len())?;
-        let mut documents = parse::parse(&shown, &decode(&bytes, &shown)?, &self.budget)?;
-        documents.retain(|document| !document.is_null());
-        if documents.is_empty() {
-            return Err(ComposeError::new(
-                &SourceLocation::whole(&shown),
-                "the file is empty; it needs services",
-            ));
+    ) -> Result<Document, ComposeError> {
+        self.ignored.extend(keys::check(&mut root, self.kept)?);
+        if self.keeps_variables {
+            uninterpolated::escape_keys(&mut root);
         }
-        let base = PathBase {
+        let tags = Tags::take(&mut root);
+        if !self.keeps_variables {
+            let lookup = |name: &str| names.get(name).map(String::as_str);
+            interpolate(&mut root, &lookup, &mut self.findings, &self.budget)?;
+        }
+
+        let base = self.path_base(directory, names);
+        canonical::charge_ports(&root, &self.budget)?;
+        canonical::file(&mut root, &base)?;
+        self.findings.differences.extend(base.warnings.take());
+        Ok(Document { root, tags })
+    }
+
+    fn path_base(&self, directory: &Path, names: &BTreeMap<String, String>) -> PathBase {
+        PathBase {
             directory: directory.to_path_buf(),
             keeps_variables: self.keeps_variables,
             home: names.get("HOME").cloned(),
             warnings: Default::default(),
-        };
-        for document in &mut documents {
-            self.ignored.extend(keys::check(document, self.kept)?);
-            let lookup = |name: &str| names.get(name).map(String::as_str);
-            if self.keeps_variables {
-                uninterpolated::escape_keys(document);
-            } else {
-                interpolate(document, &lookup, &mut self.findings, &self.budget)?;
-            }
-            canonical::charge_ports(document, &self.budget)?;
-            canonical::file(document, &base)?;
         }
-        self.findings.differences.extend(base.warnings.take());
-        Ok(documents)
-    }
-
-    /// Loads the files listed in `include`. Their definitions must not conflict with those of the including file.
-    fn include(
-        &mut self,
-        whole: &mut Node,
-        directory: &Path,
-        names: &BTreeMap<String, String>,
-    ) -> Result<(), ComposeError> {
-        let Value::Map(map) = &mut whole.value else {
-            return Ok(());
-        };
-        let Some(entry) = map.remove("include") else {
-            return Ok(());
-        };
-        let items = match entry.node.value {
-            Value::List(list) => list,
-            Value::Null => Vec::new(),
-            _ => return Err(entry.node.unlike("include", "a list of files")),
-        };
-        self.depth += 1;
-        if self.depth > INCLUDE_DEPTH.max {
-            return Err(ComposeError::new(
-                &entry.at,
-                format!(
-                    "include: files are nested more than {INCLUDE_DEPTH} deep; is there a cycle?"
-                ),
-            ));
-        }
-        for item in items {
-            let included = Included::read(&item, directory)?;
-            let known = self.variables(&included.directory, &included.env_files, names)?;
-            let node = self.files(&included.files, &included.directory, &known)?;
-            take(map, node)?;
-        }
-        self.depth -= 1;
-        Ok(())
-    }
-}
-
-struct Included {
-    files: Vec<PathBuf>,
-    directory: PathBuf,
-    env_files: Vec<PathBuf>,
-}
-
-impl Included {
-    fn read(item: &Node, directory: &Path) -> Result<Self, ComposeError> {
-        let paths = |node: Option<&Node>| -> Result<Vec<PathBuf>, ComposeError> {
-            let Some(node) = node else {
-                return Ok(Vec::new());
-            };
-            let one = std::slice::from_ref(node);
-            let list = node.as_list().unwrap_or(one).iter();
-            list.map(|node| match node.as_text() {
-                Some(text) => Ok(directory.join(text)),
-                None => Err(node.unlike("include", "a file")),
-            })
-            .collect()
-        };
-        let files = match &item.value {
-            Value::Text { .. } => paths(Some(item))?,
-            _ => paths(item.get("path"))?,
-        };
-        let Some(first) = files.first() else {
-            return Err(item.unlike("include", "a file, or a map with path"));
-        };
-        let own = canonical::directory_of(first);
-        let named = paths(item.get("project_directory"))?.into_iter().next();
-        Ok(Self {
-            directory: named.unwrap_or(own),
-            env_files: paths(item.get("env_file"))?,
-            files,
-        })
-    }
-}
-
-/// Adds the definitions of an included file.
-fn take(map: &mut Map, included: Node) -> Result<(), ComposeError> {
-    let Value::Map(sections) = included.value else {
-        return Ok(());
-    };
-    for (section, entry) in sections {
-        let Value::Map(named) = entry.node.value.clone() else {
-            map.entry(section).or_insert(entry);
-            continue;
-        };
-        let here = map.entry(section.clone()).or_insert_with(|| {
-            let empty = Node::new(&entry.node.at, Value::Map(Map::new()));
-            super::tree::Entry::new(empty)
-        });
-        if here.node.is_null() {
-            here.node.value = Value::Map(Map::new());
-        }
-        let Value::Map(here) = &mut here.node.value else {
-            continue;
-        };
-        for (name, entry) in named {
-            if let Some(before) = here.get(&name)
-                && !same(&before.node, &entry.node)
-            {
-                return Err(ComposeError::new(
-                    &before.at,
-                    format!(
-                        "{section}.{name}: an included file defines it too, at {}; rename one",
-                        entry.at
-                    ),
-                ));
-            }
-            here.insert(name, entry);
-        }
-    }
-    Ok(())
-}
-
-/// Returns whether two nodes are equal, ignoring their source locations.
-fn same(one: &Node, other: &Node) -> bool {
-    match (&one.value, &other.value) {
-        (Value::Map(one), Value::Map(other)) => {
-            let keys = one.keys().eq(other.keys());
-            keys && one
-                .values()
-                .zip(other.values())
-                .all(|(one, other)| same(&one.node, &other.node))
-        }
-        (Value::List(one), Value::List(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| same(one, other))
-        }
-        (Value::Text { text: one, .. }, Value::Text { text: other, .. }) => one == other,
-        (one, other) => one == other,
     }
 }

@@ -1,10 +1,9 @@
 //! Merges a later compose file onto an earlier one. Pure.
 //!
 //! Maps merge by key and lists are appended. Commands and health tests are replaced; ports, mounts, secrets and configs
-//! are matched by their target. `!reset` and `!override` take precedence over all rules. Source: Compose Specification,
-//! "Merge and override".
+//! are matched by their target. Source: Compose Specification, "Merge and override".
 
-use super::tree::{Map, MergeTag, Node, Value};
+use super::tree::{Map, Node, Value};
 
 /// Merges `over` onto `base`; both are in long form.
 pub fn merge(base: Node, over: Node) -> Node {
@@ -18,21 +17,7 @@ pub fn merge_service(base: Node, over: Node) -> Node {
 }
 
 fn join(base: Node, over: Node, path: &mut Vec<String>) -> Node {
-    match over.mark {
-        MergeTag::Merge => {}
-        MergeTag::Reset => {
-            return Node {
-                value: Value::Null,
-                ..over
-            };
-        }
-        MergeTag::Override => return over,
-    }
-    if base.mark == MergeTag::Reset {
-        return over;
-    }
     let rule = rule(path);
-    let (at, mark) = (over.at.clone(), MergeTag::Merge);
     let value = match (base.value, over.value) {
         // A null keeps the base value, except for a variable: there it means "take it from the environment".
         (base, Value::Null) if rule != Rule::Replace => base,
@@ -53,7 +38,7 @@ fn join(base: Node, over: Node, path: &mut Vec<String>) -> Node {
         },
         (_, over) => over,
     };
-    Node { at, value, mark }
+    Node::new(&over.at, value)
 }
 
 fn join_maps(base: Map, over: Map, path: &mut Vec<String>) -> Map {
@@ -155,11 +140,16 @@ enum Rule {
 
 fn rule(path: &[String]) -> Rule {
     let path: Vec<&str> = path.iter().map(String::as_str).collect();
-    let ["services", _, rest @ ..] = &path[..] else {
-        return Rule::Natural;
+    let rest = match &path[..] {
+        ["services", _, rest @ ..] => rest,
+        ["networks", _, "ipam", "config"] => return Rule::Replace,
+        _ => return Rule::Natural,
     };
     match rest {
-        ["command" | "entrypoint"] | ["healthcheck", "test"] | ["environment", _] => Rule::Replace,
+        ["command" | "entrypoint"]
+        | ["healthcheck", "test"]
+        | ["environment", _]
+        | ["build", "args", _] => Rule::Replace,
         ["ports"] => Rule::Port,
         ["volumes"] => Rule::By(&["target"]),
         ["secrets"] => Rule::File("/run/secrets/"),
@@ -171,20 +161,8 @@ fn rule(path: &[String]) -> Rule {
             | "security_opt" | "tmpfs",
         ]
         | ["networks", _, "aliases"]
+        | ["build", "tags"]
         | ["extra_hosts", _] => Rule::Set,
         _ => Rule::Natural,
-    }
-}
-
-/// Removes null and reset values, and clears the merge tags.
-pub fn settle(node: &mut Node) {
-    node.mark = MergeTag::Merge;
-    match &mut node.value {
-        Value::Map(map) => {
-            map.retain(|_, entry| !entry.node.is_null() && entry.node.mark != MergeTag::Reset);
-            map.values_mut().for_each(|entry| settle(&mut entry.node));
-        }
-        Value::List(list) => list.iter_mut().for_each(settle),
-        _ => {}
     }
 }

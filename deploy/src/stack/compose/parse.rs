@@ -9,7 +9,7 @@ use skep_proto::limits::YAML_DEPTH;
 
 use super::budget::{Budget, Extent, VALUE};
 use super::tree::{Entry, Map, MergeTag, Node, Value};
-use crate::stack::location::{ComposeError, SourceLocation};
+use crate::stack::location::{ComposeError, NO_BREAK_SPACE, SourceLocation};
 
 /// Deeper than the blocks of an ordinary file.
 const INDENT: usize = 16;
@@ -21,6 +21,30 @@ const REPARSE: usize = 4;
 /// # Errors
 /// Fails on invalid YAML, a duplicate key, or aliases that expand beyond the limits.
 pub fn parse(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, ComposeError> {
+    documents(file, text, budget).map_err(|error| {
+        // The parser notices the damage only some lines later.
+        match SourceLocation::of_first(file, text, misplaced_no_break_space) {
+            Some(at) if at.line <= error.at.line => no_break_space(&at),
+            _ => error,
+        }
+    })
+}
+
+/// Returns the offset of a no-break space where YAML needs a space: in the indentation, or after a dash or a key.
+fn misplaced_no_break_space(line: &str) -> Option<usize> {
+    let (before, _) = line.split_once(NO_BREAK_SPACE)?;
+    let content = before.trim_matches([' ', '-']);
+    let is_key = content.ends_with(':') && !content.contains([' ', '#']);
+    (content.is_empty() || is_key).then_some(before.len())
+}
+
+fn no_break_space(at: &SourceLocation) -> ComposeError {
+    let text =
+        "invalid YAML: this is a no-break space (U+00A0); replace each with an ordinary space";
+    ComposeError::new(at, text)
+}
+
+fn documents(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, ComposeError> {
     let text = loosened(file, text, budget)?;
     let mut reader = Reader {
         events: events(&text),
@@ -204,6 +228,10 @@ impl<'a> Reader<'a> {
                     format!("a key must be a string, found {}", key.kind()),
                 ));
             };
+            // YAML takes it for a part of the key, and so puts the key into the wrong map.
+            if text.starts_with(NO_BREAK_SPACE) && !quoted {
+                return Err(no_break_space(&at));
+            }
             if text == "<<" && !quoted {
                 below.push(node);
                 continue;

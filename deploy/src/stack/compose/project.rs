@@ -1,19 +1,15 @@
-//! The last steps of loading: profiles, service environments and reference checks. Pure.
+//! The last steps of loading: profiles, the default network and reference checks. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
-use std::path::Path;
 
 use skep_proto::network::Predefined;
 use skep_proto::option::ROUTE;
 use skep_proto::route::Route;
 
-use super::budget::Budget;
-use super::input::{ProjectEnv, Request, decode, unreadable};
-use super::merge;
+use super::keys;
 use super::order::order;
+use super::service_files::{ServiceFiles, is_optional};
 use super::tree::{Entry, Map, Node, Value};
-use super::variables::EnvFile;
 use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
 /// The network for services that specify none.
@@ -25,27 +21,23 @@ pub const DEFAULT: &str = "default";
 /// Fails on a reference to something undefined.
 pub fn finish(
     mut root: Node,
-    request: &Request,
-    around: &ProjectEnv<'_>,
-    names: &BTreeMap<String, String>,
+    profiles: &BTreeSet<String>,
+    files: &ServiceFiles<'_>,
     warnings: &mut Vec<String>,
-    budget: &Budget,
 ) -> Result<Node, ComposeError> {
     warnings.extend(version(&root));
-    resolve_bare(&mut root, names, budget)?;
-    merge::settle(&mut root);
     let at = root.at.clone();
     let Value::Map(map) = &mut root.value else {
         return Err(root.unlike("the file", "a map"));
     };
     map.remove("version");
-    map.retain(|_, entry| !entry.node.as_map().is_some_and(Map::is_empty));
+    map.retain(|_, entry| !entry.node.is_null() && !entry.node.as_map().is_some_and(Map::is_empty));
     let Some(Value::Map(services)) = map.get_mut("services").map(|entry| &mut entry.node.value)
     else {
         return Err(ComposeError::new(&at, "there are no services"));
     };
     let all: BTreeSet<String> = services.keys().cloned().collect();
-    select(services, request, names);
+    select(services, profiles);
     if services.is_empty() {
         let text = "every service has a profile and none of the profiles is enabled; use --profile";
         return Err(ComposeError::new(&at, text));
@@ -54,15 +46,32 @@ pub fn finish(
         let at = entry.at.clone();
         service_name(name, &at)?;
         if let Value::Map(service) = &mut entry.node.value {
-            environment(service, name, around, names, warnings, budget)?;
-            warnings.extend(empty_values(service, name, &around.variables));
+            files.read(service, name, warnings)?;
+            warnings.extend(empty_values(service, name, &files.around.variables));
             add_default_network(service, &at);
         }
+        remove_nulls(&mut entry.node);
     }
     dependencies(services, &all, warnings)?;
     let services = services.clone();
     references(map, &services)?;
+    remove_nulls(&mut root);
+    keys::refuse(&mut root)?;
     Ok(root)
+}
+
+/// A key without a value counts as absent.
+fn remove_nulls(node: &mut Node) {
+    match &mut node.value {
+        Value::Map(map) => {
+            map.retain(|_, entry| !entry.node.is_null());
+            for entry in map.values_mut() {
+                remove_nulls(&mut entry.node);
+            }
+        }
+        Value::List(list) => list.iter_mut().for_each(remove_nulls),
+        Value::Null | Value::Text { .. } => {}
+    }
 }
 
 fn version(root: &Node) -> Option<String> {
@@ -91,144 +100,17 @@ fn service_name(name: &str, at: &SourceLocation) -> Result<(), ComposeError> {
     ))
 }
 
-/// Returns the variables that services name without a value.
-pub fn bare_names(root: &Node) -> impl Iterator<Item = String> {
-    let services = root.get("services").and_then(Node::as_map);
-    let services = services.into_iter().flat_map(Map::values);
-    let variables = services.filter_map(|service| service.node.get("environment")?.as_map());
-    let bare = variables
-        .flatten()
-        .filter(|(_, entry)| entry.node.is_null());
-    bare.map(|(name, _)| name.clone())
-}
-
 /// Keeps the services that have no profile or an enabled one.
-fn select(services: &mut Map, request: &Request, names: &BTreeMap<String, String>) {
-    let mut wanted = request.profiles.clone();
-    if let Some(more) = names.get("COMPOSE_PROFILES") {
-        wanted.extend(more.split(',').map(|name| name.trim().to_owned()));
-    }
+fn select(services: &mut Map, enabled: &BTreeSet<String>) {
     services.retain(|_, entry| {
-        let Value::Map(service) = &mut entry.node.value else {
+        let service = entry.node.as_map_mut();
+        let Some(profiles) = service.and_then(|service| service.remove("profiles")) else {
             return true;
         };
-        let Some(profiles) = service.remove("profiles") else {
-            return true;
-        };
-        let mut profiles = profiles.node.as_list().unwrap_or_default().iter();
-        wanted.contains("*")
-            || profiles.any(|profile| profile.as_text().is_some_and(|name| wanted.contains(name)))
+        let profiles = profiles.node.as_list().unwrap_or_default();
+        let mut names = profiles.iter().filter_map(Node::as_text);
+        profiles.is_empty() || enabled.contains("*") || names.any(|name| enabled.contains(name))
     });
-}
-
-/// Fills variables without a value from the environment. Those that are not set there stay null and are dropped later.
-fn resolve_bare(
-    root: &mut Node,
-    names: &BTreeMap<String, String>,
-    budget: &Budget,
-) -> Result<(), ComposeError> {
-    let Value::Map(map) = &mut root.value else {
-        return Ok(());
-    };
-    let Some(Value::Map(services)) = map.get_mut("services").map(|entry| &mut entry.node.value)
-    else {
-        return Ok(());
-    };
-    for entry in services.values_mut() {
-        let Value::Map(service) = &mut entry.node.value else {
-            continue;
-        };
-        for (key, entry) in service {
-            let variables = match (key.as_str(), &mut entry.node.value) {
-                ("environment", variables) => Some(variables),
-                ("build", Value::Map(build)) => {
-                    build.get_mut("args").map(|args| &mut args.node.value)
-                }
-                _ => None,
-            };
-            let Some(Value::Map(variables)) = variables else {
-                continue;
-            };
-            for (name, entry) in variables.iter_mut() {
-                if let (Value::Null, Some(value)) = (&entry.node.value, names.get(name)) {
-                    budget.charge(&entry.at, value.len())?;
-                    entry.node = Node::text(&entry.node.at, value.clone());
-                }
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Adds a service's `env_file` variables to its `environment`, which takes precedence.
-fn environment(
-    service: &mut Map,
-    name: &str,
-    around: &ProjectEnv<'_>,
-    names: &BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
-    budget: &Budget,
-) -> Result<(), ComposeError> {
-    let Some(files) = service.remove("env_file") else {
-        return Ok(());
-    };
-    let path = format!("services.{name}.env_file");
-    let (mut found, mut earlier) = (Map::new(), BTreeMap::new());
-    for item in files.node.as_list().unwrap_or_default() {
-        let file = item.get("path").and_then(Node::as_text).unwrap_or_default();
-        let source = EnvFile {
-            file,
-            known: names,
-            earlier: &earlier,
-            budget,
-        };
-        for (name, value) in file_of(item, &path, around, &source, warnings)? {
-            earlier.insert(name.clone(), value.clone());
-            found.insert(name, Entry::new(Node::text(&item.at, value)));
-        }
-    }
-    let own = service.remove("environment");
-    if let Some(Value::Map(own)) = own.map(|entry| entry.node.value) {
-        found.extend(own);
-    }
-    let node = Node::new(&files.at, Value::Map(found));
-    service.insert("environment".into(), Entry::new(node));
-    Ok(())
-}
-
-fn file_of(
-    item: &Node,
-    path: &str,
-    around: &ProjectEnv<'_>,
-    source: &EnvFile<'_>,
-    warnings: &mut Vec<String>,
-) -> Result<Vec<(String, String)>, ComposeError> {
-    let text = |key| item.get(key).and_then(Node::as_text);
-    let file = source.file;
-    let bytes = match (around.read)(Path::new(file)) {
-        Ok(bytes) => bytes,
-        Err(error)
-            if text("required") == Some("false") && error.kind() != ErrorKind::FileTooLarge =>
-        {
-            return Ok(Vec::new());
-        }
-        Err(error) => {
-            let problem = unreadable(&item.at, file, &error);
-            return Err(ComposeError::new(
-                &item.at,
-                format!("{path}: {}", problem.text),
-            ));
-        }
-    };
-    let content = decode(&bytes, file)?;
-    match text("format") {
-        None => source.env_file(&content, warnings),
-        Some("raw") => source.raw(&content, warnings),
-        Some(other) => Err(ComposeError::new(
-            &item.at,
-            format!("{path}: unknown format \"{other}\"; the only supported format is raw"),
-        )),
-    }
 }
 
 /// `docker stack` takes an empty variable from the caller's environment, as it does one without a value.
@@ -253,7 +135,11 @@ fn add_default_network(service: &mut Map, at: &SourceLocation) {
     let mode = service
         .get("network_mode")
         .and_then(|entry| entry.node.as_text());
-    if !service.contains_key("networks") && mode.and_then(Predefined::named).is_none() {
+    // `networks: {}` stays: it is how an imported service without a network is written.
+    let networks = service.get("networks");
+    if networks.is_none_or(|entry| entry.node.is_null())
+        && mode.and_then(Predefined::named).is_none()
+    {
         let empty = Node::new(at, Value::Map(Map::new()));
         let node = Node::map(at, [(DEFAULT, empty)]);
         service.insert("networks".into(), Entry::new(node));
@@ -280,7 +166,8 @@ fn dependencies(
             continue;
         };
         for (other, entry) in map.iter() {
-            let optional = entry.node.get("required").and_then(Node::as_text) == Some("false");
+            let path = format!("services.{name}.depends_on");
+            let optional = is_optional(&entry.node, &format!("{path}.{other}"))?;
             if active.contains(other) {
                 continue;
             }
@@ -291,7 +178,6 @@ fn dependencies(
                 warnings.push(text);
                 continue;
             }
-            let path = format!("services.{name}.depends_on");
             if all.contains(other) {
                 let text = format!("{path}: service \"{other}\" has a profile that is not enabled");
                 return Err(ComposeError::new(&entry.at, text));

@@ -138,6 +138,40 @@ impl Node {
         self.as_map()?.get(key).map(|entry| &entry.node)
     }
 
+    /// Returns the entries for changing them, if this is a mapping.
+    pub fn as_map_mut(&mut self) -> Option<&mut Map> {
+        match &mut self.value {
+            Value::Map(map) => Some(map),
+            _ => None,
+        }
+    }
+
+    /// Returns the entries of the mapping at a key, for changing them.
+    pub fn map_at(&mut self, key: &str) -> Option<&mut Map> {
+        self.as_map_mut()?.get_mut(key)?.node.as_map_mut()
+    }
+
+    /// Reads a boolean in any of YAML's spellings. Null and the empty string are no value.
+    ///
+    /// # Errors
+    /// Fails on any other value.
+    pub fn flag(&self, path: &str) -> Result<Option<bool>, ComposeError> {
+        if self.is_null() {
+            return Ok(None);
+        }
+        let text = self.as_text();
+        let text = text.ok_or_else(|| self.unlike(path, "true or false"))?;
+        match text.to_ascii_lowercase().as_str() {
+            "" => Ok(None),
+            "true" | "yes" | "on" | "y" => Ok(Some(true)),
+            "false" | "no" | "off" | "n" => Ok(Some(false)),
+            _ => Err(ComposeError::new(
+                &self.at,
+                format!("{path}: \"{text}\" is neither true nor false"),
+            )),
+        }
+    }
+
     /// Returns whether this is `null`.
     pub fn is_null(&self) -> bool {
         self.value == Value::Null

@@ -2,8 +2,7 @@
 //!
 //! Only values are interpolated. So a variable that a long form has moved into a key must return to a list.
 
-use super::canonical::BUILD_DIRECTORY;
-use super::tree::{Map, MergeTag, Node, Value};
+use super::tree::{Map, Node, Value};
 use crate::stack::location::ComposeError;
 
 /// Escapes the dollar signs in a file's keys, which tells them from those of variables.
@@ -20,19 +19,14 @@ pub fn escape_keys(node: &mut Node) {
     }
 }
 
-/// Removes what only the merge needed. Nulls stay: an environment variable may have no value.
+/// Turns the maps with a variable in a key into lists. Nulls stay: an environment variable may have no value.
 pub fn finish(mut node: Node) -> Result<Node, ComposeError> {
     match &mut node.value {
         Value::List(list) => *list = list.drain(..).map(finish).collect::<Result<_, _>>()?,
         Value::Map(map) => {
-            if let Some(directory) = map.remove(BUILD_DIRECTORY) {
-                map.entry("context".into()).or_insert(directory);
-            }
             for (key, mut entry) in std::mem::take(map) {
-                if entry.node.mark != MergeTag::Reset {
-                    entry.node = finish(entry.node)?;
-                    map.insert(key, entry);
-                }
+                entry.node = finish(entry.node)?;
+                map.insert(key, entry);
             }
             if map.keys().any(|key| key.replace("$$", "").contains('$')) {
                 node = Node::texts(&node.at, as_list(map)?);

@@ -25,6 +25,8 @@ pub struct EnvFile<'a> {
     pub file: &'a str,
     /// Variables that take precedence over the file's own in references.
     pub known: &'a BTreeMap<String, String>,
+    /// The `environment` of its service, which comes next.
+    pub service: &'a BTreeMap<String, String>,
     /// The variables of the files before it.
     pub earlier: &'a BTreeMap<String, String>,
     /// The project's budget.
@@ -204,7 +206,7 @@ impl EnvFile<'_> {
         at: &SourceLocation,
         warnings: &mut Vec<String>,
     ) -> Result<String, ComposeError> {
-        let scopes = [self.known, own, self.earlier];
+        let scopes = [self.known, self.service, own, self.earlier];
         let lookup = |name: &str| {
             scopes
                 .iter()

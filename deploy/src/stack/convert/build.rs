@@ -5,23 +5,35 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use super::fields::Fields;
-use crate::stack::compose::{BUILD_DIRECTORY, Project, ProjectEnv, Request};
+use crate::stack::compose::{Contents, Project, ProjectEnv, Request};
 use crate::stack::location::ComposeError;
 use crate::stack::{Entry, Map, Node, Value};
 
-const KEYS: [&str; 12] = [
+const KEYS: [&str; 14] = [
     "additional_contexts",
     "args",
     "cache_from",
     "context",
     "dockerfile",
+    "dockerfile_inline",
     "labels",
     "network",
     "no_cache",
+    "no_cache_filter",
     "pull",
     "secrets",
     "tags",
     "target",
+];
+
+/// Keys that leave the image as it is: they tune the build, or add documents beside the image.
+const IGNORED: [&str; 6] = [
+    "cache_to",
+    "isolation",
+    "provenance",
+    "sbom",
+    "shm_size",
+    "ulimits",
 ];
 
 /// How to build the image of a service. It holds secrets, and so has no `Debug`.
@@ -37,6 +49,8 @@ pub struct ServiceBuild {
     pub context: PathBuf,
     /// The path of the Dockerfile, relative to the context.
     pub dockerfile: Option<String>,
+    /// The text of the Dockerfile, in place of a file.
+    pub dockerfile_inline: Option<String>,
     /// The stage to build.
     pub target: Option<String>,
     /// Values for `ARG` instructions.
@@ -84,11 +98,11 @@ pub enum BuildContext {
 /// # Errors
 /// Fails with the first error and its location.
 pub fn load_builds(
-    stack: &str,
     request: &Request,
     around: &ProjectEnv<'_>,
 ) -> Result<(Project, Vec<ServiceBuild>), ComposeError> {
     let (mut project, secrets) = Project::read(request, around, true)?;
+    let stack = &image_prefix(&project);
     let (mut builds, warnings) = (Vec::new(), RefCell::default());
     let images = BTreeMap::from_iter(services(&mut project.root).map(|(name, service)| {
         let image = service.get("image").and_then(|image| image.node.as_text());
@@ -110,13 +124,19 @@ pub fn load_builds(
             ..read(&fields)?
         };
         for used in fields.items("secrets")? {
-            let (id, content) = secret(&used, secrets.as_ref(), &project.variables.0, around)?;
+            let (id, content) = secret(&used, secrets.as_ref(), &project.contents, around)?;
             build.secrets.insert(id, content);
         }
         build.contexts = contexts(&fields, &images)?;
         builds.push(build);
     }
+    project.warnings.extend(warnings.take());
     Ok((project, builds))
+}
+
+/// A project without a name can only be checked, and for that any prefix will do.
+fn image_prefix(project: &Project) -> String {
+    project.name.clone().unwrap_or_else(|| "stack".to_owned())
 }
 
 /// A project whose images are not built.
@@ -133,12 +153,9 @@ pub struct Preview {
 ///
 /// # Errors
 /// Fails with the first error and its location.
-pub fn load_preview(
-    stack: &str,
-    request: &Request,
-    around: &ProjectEnv<'_>,
-) -> Result<Preview, ComposeError> {
+pub fn load_preview(request: &Request, around: &ProjectEnv<'_>) -> Result<Preview, ComposeError> {
     let (mut project, secrets) = Project::read(request, around, true)?;
+    let stack = &image_prefix(&project);
     let (mut shown, mut built, warnings) = (project.clone(), BTreeMap::new(), RefCell::default());
     let mut used_secrets = Map::new();
     for (name, service) in services(&mut project.root) {
@@ -161,7 +178,8 @@ pub fn load_preview(
         }
         built.insert(name.clone(), has_image);
     }
-    restore_builds(&mut shown.root, used_secrets);
+    project.warnings.extend(warnings.take());
+    define_secrets(&mut shown.root, used_secrets);
     Ok(Preview {
         project,
         canonical: shown.canonical(),
@@ -169,16 +187,8 @@ pub fn load_preview(
     })
 }
 
-/// Turns the `build` sections into ones that load from any directory, and defines the secrets that only they use.
-fn restore_builds(root: &mut Node, secrets: Map) {
-    for (_, service) in services(root) {
-        if let Some(Value::Map(section)) =
-            service.get_mut("build").map(|entry| &mut entry.node.value)
-            && let Some(directory) = section.remove(BUILD_DIRECTORY)
-        {
-            section.entry("context".into()).or_insert(directory);
-        }
-    }
+/// Defines the secrets that only builds use.
+fn define_secrets(root: &mut Node, secrets: Map) {
     let none = Entry::new(Node::map(&root.at, []));
     if let Value::Map(root) = &mut root.value
         && !secrets.is_empty()
@@ -191,16 +201,8 @@ fn restore_builds(root: &mut Node, secrets: Map) {
 }
 
 fn services(root: &mut Node) -> impl Iterator<Item = (&String, &mut Map)> {
-    fn map(node: &mut Node) -> Option<&mut Map> {
-        match &mut node.value {
-            Value::Map(map) => Some(map),
-            _ => None,
-        }
-    }
-    let all = map(root).and_then(|root| map(&mut root.get_mut("services")?.node));
-    all.into_iter()
-        .flatten()
-        .filter_map(|(name, entry)| Some((name, map(&mut entry.node)?)))
+    let all = root.map_at("services").into_iter().flatten();
+    all.filter_map(|(name, entry)| Some((name, entry.node.as_map_mut()?)))
 }
 
 /// Removes the `build` section of a service, and gives the service the name of its image.
@@ -248,36 +250,72 @@ fn contexts(
 }
 
 fn check_keys(section: &Node, fields: &Fields<'_>) -> Result<(), ComposeError> {
-    let mut keys = section.as_map().into_iter().flat_map(|map| map.keys());
-    let Some(key) = keys.find(|key| !KEYS.contains(&key.as_str()) && !key.starts_with("x-")) else {
-        return Ok(());
-    };
-    let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
-    Err(fields.wrong_at(key, reason))
+    for key in section.as_map().into_iter().flat_map(Map::keys) {
+        if IGNORED.contains(&key.as_str()) {
+            fields.warn(key, "it is ignored; the image is the same without it");
+        } else if !KEYS.contains(&key.as_str()) && !key.starts_with("x-") {
+            let reason = format!("it is not supported; the keys are {}", KEYS.join(", "));
+            return Err(fields.wrong_at(key, reason));
+        }
+    }
+    Ok(())
 }
 
 fn read(fields: &Fields<'_>) -> Result<ServiceBuild, ComposeError> {
-    let context = fields.text("context")?.or(fields.text(BUILD_DIRECTORY)?);
-    Ok(ServiceBuild {
+    let build = ServiceBuild {
         tags: fields.words("tags")?,
-        cache_from: fields.words("cache_from")?,
-        context: context.unwrap_or_default().into(),
+        cache_from: cache_images(fields)?,
+        context: fields.needed("context")?.into(),
         dockerfile: fields.owned("dockerfile")?,
+        dockerfile_inline: fields.owned("dockerfile_inline")?,
         target: fields.owned("target")?,
         args: fields.table("args")?,
         labels: fields.table("labels")?,
         network: fields.owned("network")?,
-        no_cache: fields.flag("no_cache")?,
+        // Running the other stages again too only takes longer.
+        no_cache: fields.flag("no_cache")? || !fields.words("no_cache_filter")?.is_empty(),
         pull: fields.flag("pull")?,
         ..ServiceBuild::default()
-    })
+    };
+    if build.dockerfile.is_some() && build.dockerfile_inline.is_some() {
+        return Err(fields.wrong_at("dockerfile_inline", "dockerfile is set too; remove one"));
+    }
+    if build.dockerfile_inline.is_some() && !build.context.is_absolute() {
+        let reason =
+            "it needs a directory as the context; clone the repository, or use its Dockerfile";
+        return Err(fields.wrong_at("dockerfile_inline", reason));
+    }
+    Ok(build)
+}
+
+/// Returns the images of `cache_from`, which are written as `IMAGE` or `type=registry,ref=IMAGE`.
+fn cache_images(fields: &Fields<'_>) -> Result<Vec<String>, ComposeError> {
+    const KEY: &str = "cache_from";
+    let mut images = Vec::new();
+    for source in fields.words(KEY)? {
+        if !source.contains('=') {
+            images.push(source);
+        } else if let Some(image) = source
+            .split(',')
+            .find_map(|option| option.strip_prefix("ref="))
+        {
+            images.push(image.to_owned());
+        } else {
+            let kind = source.split(',').next().unwrap_or_default();
+            fields.warn(
+                KEY,
+                format!("{kind} is ignored: only an image can be a cache"),
+            );
+        }
+    }
+    Ok(images)
 }
 
 /// Returns the ID and the content of a secret that a build uses.
 fn secret(
     used: &Fields<'_>,
     defined: Option<&Node>,
-    variables: &BTreeMap<String, String>,
+    contents: &Contents,
     around: &ProjectEnv<'_>,
 ) -> Result<(String, Vec<u8>), ComposeError> {
     if let Some(key) = ["uid", "gid", "mode"]
@@ -293,9 +331,7 @@ fn secret(
             (around.read)(Path::new(file)).map_err(|error| format!("{file}: {error}"))
         }
         (_, Some(variable)) => {
-            let value = variables
-                .get(variable)
-                .map(|value| value.clone().into_bytes());
+            let value = contents.get("secrets", name, variable).map(Vec::from);
             value.ok_or_else(|| format!("variable {variable} is not set"))
         }
         _ => Err("define it under secrets, with file or environment".to_owned()),
@@ -312,11 +348,7 @@ mod tests {
         with_files(first, second, load_builds)
     }
 
-    fn with_files<T>(
-        first: &str,
-        second: &str,
-        load: fn(&str, &Request, &ProjectEnv<'_>) -> T,
-    ) -> T {
+    fn with_files<T>(first: &str, second: &str, load: fn(&Request, &ProjectEnv<'_>) -> T) -> T {
         let read = |path: &Path| match path.to_str() {
             Some("/p/a.yaml") => Ok(first.as_bytes().to_vec()),
             Some("/p/b.yaml") => Ok(second.as_bytes().to_vec()),
@@ -329,10 +361,11 @@ mod tests {
             directory: "/p".into(),
         };
         let request = Request {
+            stack: Some("Shop".into()),
             files: vec!["a.yaml".into(), "b.yaml".into()],
             ..Request::default()
         };
-        load("Shop", &request, &around)
+        load(&request, &around)
     }
 
     #[test]
@@ -376,7 +409,6 @@ mod tests {
         assert_eq!(preview.project.canonical(), project.canonical());
         assert_eq!(builds[0].context, Path::new("git://localhost/a#v1"));
         assert!(load(&preview.canonical, none).unwrap().1 == builds);
-        assert!(!preview.canonical.contains(BUILD_DIRECTORY));
 
         let preview = with_files(
             "services: {a: {build: {ssh: [default]}}}",
@@ -387,11 +419,44 @@ mod tests {
     }
 
     #[test]
+    fn keys_for_speed_do_not_stop_a_build() {
+        let text = "services: {a: {build: {dockerfile_inline: FROM b, cache_to: [type=gha], no_cache_filter: [test], \
+                    cache_from: [one, 'type=registry,ref=two', 'type=local,src=/c']}}}";
+        let (project, builds) = load(text, "").unwrap();
+
+        assert_eq!(builds[0].dockerfile_inline.as_deref(), Some("FROM b"));
+        assert_eq!(builds[0].cache_from, ["one", "two"]);
+        assert!(builds[0].no_cache);
+        assert_eq!(project.warnings.len(), 2, "{:?}", project.warnings);
+    }
+
+    #[test]
+    fn the_default_context_of_an_extended_service_is_the_project_directory() {
+        let read = |path: &Path| match path.to_str() {
+            Some("/p/compose.yaml") => {
+                Ok(b"services: {a: {extends: {file: lib/b, service: b}}}".to_vec())
+            }
+            Some("/p/lib/b") => Ok(b"services: {b: {build: {target: t}}}".to_vec()),
+            _ => Err(std::io::ErrorKind::NotFound.into()),
+        };
+        let around = ProjectEnv {
+            read: &read,
+            variables: BTreeMap::new(),
+            directory: "/p".into(),
+        };
+
+        let (_, builds) = load_builds(&Request::default(), &around).unwrap();
+
+        assert_eq!(builds[0].context, Path::new("/p"));
+    }
+
+    #[test]
     fn what_cannot_be_built_is_refused() {
         for (build, reason) in [
             ("{ssh: [default]}", "build.ssh: it is not supported"),
             ("{secrets: [none]}", "secret \"none\": define it"),
             ("[a]", "expected a map"),
+            ("{dockerfile: a, dockerfile_inline: FROM b}", "remove one"),
         ] {
             let text = format!("services: {{a: {{build: {build}}}}}");
             let error = load(&text, "services: {}").err().unwrap().to_string();

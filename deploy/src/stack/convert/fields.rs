@@ -105,14 +105,10 @@ impl<'a> Fields<'a> {
 
     /// Reads a boolean; absent is `false`.
     pub fn flag(&self, key: &str) -> Result<bool, ComposeError> {
-        let Some(text) = self.text(key)? else {
+        let Some(node) = self.get(key) else {
             return Ok(false);
         };
-        match text.to_ascii_lowercase().as_str() {
-            "true" | "yes" | "on" | "y" => Ok(true),
-            "false" | "no" | "off" | "n" => Ok(false),
-            _ => Err(self.wrong_at(key, format!("\"{text}\" is neither true nor false"))),
-        }
+        Ok(node.flag(&self.path_of(key))?.unwrap_or(false))
     }
 
     /// Reads a value with the parser `read`.

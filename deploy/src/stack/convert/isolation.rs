@@ -75,22 +75,34 @@ pub fn namespaces(fields: &Fields<'_>) -> Result<Namespaces, ComposeError> {
     })
 }
 
-/// `docker stack` deploys a file with any value, so one that skep cannot apply is only a warning.
+/// Refuses a mode that joins the namespace of another container.
+pub fn refuse_joining(fields: &Fields<'_>, key: &str, edit: &str) -> Result<(), ComposeError> {
+    match fields.text(key)?.and_then(|text| text.split_once(':')) {
+        Some(("container" | "service", other)) => Err(fields.wrong_at(
+            key,
+            format!(
+                "a task cannot join the namespace of {other}, which may run on another node; {edit}"
+            ),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// `docker stack` deploys a file with any value, so an unknown one is only a warning.
 fn mode<T: FromStr<Err = String> + Default>(
     fields: &Fields<'_>,
     key: &str,
 ) -> Result<T, ComposeError> {
     let text = fields.text(key)?.unwrap_or_default();
-    let parsed = match text.split_once(':') {
-        Some(("container" | "service", _)) => {
-            Err("a task cannot join another container".to_owned())
-        }
-        _ => text.parse::<T>(),
-    };
+    refuse_joining(
+        fields,
+        key,
+        "remove the key, or run both programs in one service",
+    )?;
     if text == "host" && key != "userns_mode" {
         fields.warn(key, format!("it {GRANTED}"));
     }
-    Ok(parsed.unwrap_or_else(|reason| {
+    Ok(text.parse::<T>().unwrap_or_else(|reason| {
         fields.warn(key, format!("it is ignored, as in docker stack: {reason}"));
         T::default()
     }))

@@ -107,10 +107,9 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
         TaskSpec::new(container::container(fields, names)?),
     );
     let image = fields.text("image")?.unwrap_or_default();
-    spec.labels = match &deploy {
-        Some(deploy) => deploy.table("labels")?,
-        None => BTreeMap::new(),
-    };
+    if let Some(deploy) = &deploy {
+        spec.labels = deploy.table("labels")?.into();
+    }
     spec.labels.insert(NAMESPACE.into(), names.stack.to_owned());
     spec.labels.insert(IMAGE.into(), image.to_owned());
     old_limits(fields, &mut spec.task)?;
@@ -260,6 +259,9 @@ fn networks(
     fields: &Fields<'_>,
     names: &Names<'_>,
 ) -> Result<Vec<(String, Vec<String>)>, ComposeError> {
+    let edit =
+        "remove the key and connect by the service's name, or run both programs in one service";
+    super::isolation::refuse_joining(fields, "network_mode", edit)?;
     let mode = fields.text("network_mode")?;
     if let Some(network) = mode.and_then(Predefined::named) {
         if !fields.named("networks")?.is_empty() {

@@ -12,6 +12,7 @@ use skep_proto::validate;
 
 use super::Names;
 use super::fields::Fields;
+use crate::stack::compose::Contents;
 use crate::stack::desired::{DesiredFile, DesiredNetwork, NAMESPACE};
 use crate::stack::location::ComposeError;
 
@@ -189,7 +190,7 @@ pub fn secret_or_config(
     key: &str,
     fields: &Fields<'_>,
     names: &Names<'_>,
-    variables: &BTreeMap<String, String>,
+    contents: &Contents,
     read: &dyn Fn(&str) -> io::Result<Vec<u8>>,
 ) -> Result<DesiredFile, ComposeError> {
     let (name, external) = name(key, fields, names)?;
@@ -222,10 +223,14 @@ pub fn secret_or_config(
         })?),
         ["environment"] => {
             let variable = fields.needed("environment")?;
-            let value = variables.get(variable).ok_or_else(|| {
+            let section = match kind {
+                FileKind::Secret => "secrets",
+                FileKind::Config => "configs",
+            };
+            let value = contents.get(section, key, variable).ok_or_else(|| {
                 fields.wrong_at("environment", format!("variable {variable} is not set"))
             })?;
-            Some(value.clone().into_bytes())
+            Some(value.into())
         }
         ["content"] => fields.any_text("content")?.map(Vec::from),
         [first, second, ..] => {

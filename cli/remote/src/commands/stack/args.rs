@@ -81,14 +81,14 @@ pub(crate) struct BackupArgs {
 /// Selects the Compose files of a stack.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct FileArgs {
-    /// Compose file; later files override earlier ones, `-` is standard input [default: compose.yaml or
+    /// Compose file; later files override earlier ones, `-` is standard input [default: $COMPOSE_FILE, compose.yaml or
     /// docker-compose.yml].
     #[arg(long = "compose-file", short = 'c', value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// File with variables for interpolation [default: .env beside the first Compose file].
+    /// File with variables for interpolation [default: $COMPOSE_ENV_FILES, or .env beside the first Compose file].
     #[arg(long = "env-file", value_name = "FILE")]
     pub env_files: Vec<PathBuf>,
-    /// Enable a profile; `*` enables all.
+    /// Enable a profile; `*` enables all [default: $COMPOSE_PROFILES].
     #[arg(long = "profile", value_name = "NAME")]
     pub profiles: Vec<String>,
 }
@@ -113,9 +113,9 @@ pub(crate) struct ConfigArgs {
     after_help = "Example:\n  skep stack deploy -c compose.yaml -c production.yaml --prune shop"
 )]
 pub(crate) struct DeployArgs {
-    /// Stack name, used as the prefix of its objects' names.
+    /// Stack name, used as the prefix of its objects' names [default: $COMPOSE_PROJECT_NAME, or the file's name key].
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,
@@ -186,9 +186,9 @@ pub(crate) struct OriginArgs {
 /// Arguments of `skep stack diff`.
 #[derive(Args, Debug)]
 pub(crate) struct DiffArgs {
-    /// Name of the stack.
+    /// Name of the stack [default: $COMPOSE_PROJECT_NAME, or the file's name key].
     #[arg(value_name = "STACK")]
-    pub stack: String,
+    pub stack: Option<String>,
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,

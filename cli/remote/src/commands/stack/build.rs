@@ -25,6 +25,8 @@ pub(crate) async fn all(
     let (mut built, mut first_services) = (BTreeMap::new(), BTreeMap::new());
     for build in super::build_order::sorted(builds)? {
         let contexts = context_images(client, &wanted.stack, &build).await?;
+        let failed = || format!("cannot build service {}", build.service);
+        let inputs = open(&build).with_context(failed)?;
         let file = build.dockerfile();
         let service = format!("{}_{}", wanted.stack, build.service);
         let node_platform = required_platform(wanted, &service);
@@ -51,8 +53,6 @@ pub(crate) async fn all(
             quiet,
             ..BuildArgs::default()
         };
-        let failed = || format!("cannot build service {}", build.service);
-        let inputs = context::open(&args.context, args.file.as_deref()).with_context(failed)?;
         let digest = image(
             client,
             &args,
@@ -85,6 +85,18 @@ pub(crate) async fn all(
         }
     }
     Ok(())
+}
+
+/// Returns the Dockerfile and the context of a build.
+pub(super) fn open(build: &ServiceBuild) -> anyhow::Result<context::Inputs> {
+    let Some(text) = &build.dockerfile_inline else {
+        return context::open(&build.context, build.dockerfile().as_deref());
+    };
+    Ok(context::Inputs {
+        dockerfile: "dockerfile_inline".to_owned(),
+        dockerfile_text: Some(text.clone().into_bytes()),
+        ..context::of_files(&build.context)?
+    })
 }
 
 /// Returns a second name for an image, unless its first one is the stack's own. The cluster knows only named images, and

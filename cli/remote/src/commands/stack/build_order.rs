@@ -5,11 +5,9 @@ use std::collections::BTreeSet;
 use skep_deploy::stack::{BuildContext, ServiceBuild};
 use skep_image::familiar;
 
-use crate::commands::build::context;
-
 /// Returns the images that a build reads, by their familiar names.
 fn inputs(build: &ServiceBuild) -> anyhow::Result<BTreeSet<String>> {
-    let files = context::open(&build.context, build.dockerfile().as_deref())?;
+    let files = super::build::open(build)?;
     let options = skep_builder::Options {
         dockerfile: files.dockerfile,
         target: build.target.clone(),
@@ -79,10 +77,10 @@ mod tests {
         let write =
             |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
         write("a", "FROM tools");
-        write("b", "FROM scratch\nCOPY --from=shop_c /x /x");
         write(
             "c.yaml",
-            "services: {a: {build: {dockerfile: a, additional_contexts: [tools=service:b]}}, b: {build: {dockerfile: b}}, \
+            "services: {a: {build: {dockerfile: a, additional_contexts: [tools=service:b]}}, \
+             b: {build: {dockerfile_inline: \"FROM scratch\\nCOPY --from=shop_c /x /x\"}}, \
              c: {build: {dockerfile: c}}}",
         );
         let args = FileArgs {
@@ -97,7 +95,7 @@ mod tests {
             ("shop_a:latest", None),
         ] {
             write("c", &format!("ARG BASE={base}\nFROM $BASE"));
-            let builds = sorted(files::read_for(&args, Some("shop")).unwrap().1).ok();
+            let builds = sorted(files::read_for(&args, Some("shop"), true).unwrap().1).ok();
             let order = builds
                 .map(|builds| String::from_iter(builds.into_iter().map(|build| build.service)));
             assert_eq!(order.as_deref(), expected, "{base}");

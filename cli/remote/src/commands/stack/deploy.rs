@@ -62,11 +62,24 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
     let release = release_options(&args);
 
     let progress = DeployProgress::new(args.quiet, args.output);
+    // An invalid stack is rejected without a cluster.
+    let (project, builds) = match files::read_for(&args.files, args.stack.as_deref(), args.build) {
+        Ok(loaded) => loaded,
+        Err(error) => {
+            return report(
+                &progress,
+                &args.stack.unwrap_or_default(),
+                &result_of_failure(error),
+            );
+        }
+    };
+    let Some(stack) = &project.name else {
+        return Ok(files::unnamed());
+    };
+
     let mut unbuilt = Vec::new();
     let work = async {
-        // An invalid stack is rejected without a cluster.
-        let (project, builds) = files::read_for(&args.files, args.build.then_some(&args.stack))?;
-        let wanted = desired(&args.stack, &args.files, project.clone(), &args.backups)?;
+        let wanted = desired(stack, project.clone(), &args.backups)?;
         let client = before_changes(options, connect(to)).await?;
         unbuilt = hints::unbuilt_images(&project, &wanted);
 
@@ -79,7 +92,7 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
             build_and_release(&client, session, &args, wanted, builds, options, &release);
         let end = cancel::on_signal(Box::pin(deploying)).await;
         if end.is_err()
-            && let Some(turn) = Turn::resume(session, &args.stack, &release, None)
+            && let Some(turn) = Turn::resume(session, stack, &release, None)
         {
             // If this fails, the turn expires.
             tokio::time::timeout(CANCEL_TIMEOUT, turn.cancel())
@@ -95,10 +108,16 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         Err(error) => result_of_failure(error),
     };
     progress.finish(
-        &args.stack,
+        stack,
         &end,
         &hints::with_build_advice(&end, summary(&end), &unbuilt),
     )?;
+    Ok(ExitCode::from(end.code()))
+}
+
+/// Prints the result of a command, and returns its exit code.
+fn report(progress: &DeployProgress, stack: &str, end: &RolloutResult) -> anyhow::Result<ExitCode> {
+    progress.finish(stack, end, &summary(end))?;
     Ok(ExitCode::from(end.code()))
 }
 
@@ -128,7 +147,7 @@ async fn build_and_release(
                 .iter()
                 .map(|service| service.spec.name.as_str()),
         );
-        route::warn_of_stack_removal(client, &args.stack, &kept).await;
+        route::warn_of_stack_removal(client, &wanted.stack, &kept).await;
     }
     let end = deadline::limit(
         options.deadline,
@@ -141,7 +160,7 @@ async fn build_and_release(
     let later = Instant::now().checked_add(args.timeout.unwrap_or_default().max(MIN_ROLLBACK_WAIT));
     if release.atomic
         && matches!(end, RolloutResult::TimedOut(_))
-        && let Some(turn) = Turn::resume(session, &args.stack, release, later)
+        && let Some(turn) = Turn::resume(session, &wanted.stack, release, later)
     {
         let verdict = deadline::limit(later, Box::pin(turn.finish(end.clone(), true))).await;
         return Ok(verdict.unwrap_or(end));
@@ -213,18 +232,28 @@ async fn show_plan(
     let builds = matches!(mode, PreviewMode::Plan { builds: true, .. });
     let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
-    let finish = |end: &RolloutResult| {
-        progress.finish(&args.stack, end, &summary(end))?;
-        anyhow::Ok(ExitCode::from(end.code()))
+    let preview = match files::preview(&args.files, args.stack.as_deref()) {
+        Ok(preview) => preview,
+        Err(error) => {
+            return report(
+                &progress,
+                &args.stack.unwrap_or_default(),
+                &result_of_failure(error),
+            );
+        }
     };
+    let Some(stack) = &preview.project.name.clone() else {
+        return Ok(files::unnamed());
+    };
+
+    let finish = |end: &RolloutResult| report(&progress, stack, end);
     let differing = async {
-        let preview = files::preview(&args.files, &args.stack)?;
-        let mut wanted = desired(&args.stack, &args.files, preview.project, &args.backups)?;
+        let mut wanted = desired(stack, preview.project, &args.backups)?;
         let built = preview
             .built
             .iter()
             .filter(|(_, has_image)| builds || !**has_image);
-        let built = Vec::from_iter(built.map(|(name, _)| format!("{}_{name}", args.stack)));
+        let built = Vec::from_iter(built.map(|(name, _)| format!("{stack}_{name}")));
         build::assume(&built, &mut wanted);
         let client = connect(to).await?;
         let session = Session {
@@ -312,7 +341,6 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
 /// Converts a project, with the flags in place of its own keys.
 fn desired(
     stack: &str,
-    files: &super::args::FileArgs,
     mut project: Project,
     backups: &BackupArgs,
 ) -> anyhow::Result<DesiredStack> {
@@ -325,7 +353,7 @@ fn desired(
         }
     }
     let wanted = files::wanted(stack, &project)?;
-    for warning in hints::warnings(files, &wanted) {
+    for warning in hints::warnings(&project.files, &wanted) {
         output::notice(&format!("Warning: {warning}"));
     }
     Ok(wanted)

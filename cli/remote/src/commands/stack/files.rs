@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::process::ExitCode;
 
 use anyhow::Context;
 use skep_deploy::stack::{
@@ -33,36 +34,48 @@ fn read_file(path: &Path) -> io::Result<Vec<u8>> {
 }
 
 /// Loads the project from the Compose files, and prints its warnings.
-/// With the name of a stack that is to be built, also returns the builds of its services.
+/// With `builds`, also returns the builds of its services.
 pub(crate) fn read_for(
     args: &FileArgs,
-    built: Option<&str>,
+    stack: Option<&str>,
+    builds: bool,
 ) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
-    let request = request(args);
-    let (project, builds) = match built {
-        Some(stack) => load_builds(stack, &request, &project_env()?)?,
-        None => (Project::load(&request, &project_env()?)?, Vec::new()),
+    let request = request(args, stack);
+    let (project, builds) = if builds {
+        load_builds(&request, &project_env()?)?
+    } else {
+        (Project::load(&request, &project_env()?)?, Vec::new())
     };
     warn(&project.warnings);
     Ok((project, builds))
 }
 
 /// Like [`read_for`], for a command that builds nothing.
-pub(crate) fn preview(args: &FileArgs, stack: &str) -> anyhow::Result<Preview> {
-    let preview = load_preview(stack, &request(args), &project_env()?)?;
+pub(crate) fn preview(args: &FileArgs, stack: Option<&str>) -> anyhow::Result<Preview> {
+    let preview = load_preview(&request(args, stack), &project_env()?)?;
     warn(&preview.project.warnings);
     Ok(preview)
 }
 
 /// Merges the Compose files into one that keeps their variables, and prints the warnings.
 pub(crate) fn uninterpolated(args: &FileArgs) -> anyhow::Result<String> {
-    let (text, warnings) = Project::merge_uninterpolated(&request(args), &project_env()?)?;
+    let (text, warnings) = Project::merge_uninterpolated(&request(args, None), &project_env()?)?;
     warn(&warnings);
     Ok(text)
 }
 
-fn request(args: &FileArgs) -> Request {
+/// Reports that neither the command line nor the project names the stack.
+pub(crate) fn unnamed() -> ExitCode {
+    output::notice(
+        "Error: the stack has no name; give STACK on the command line, add name: to the Compose file, or set \
+         COMPOSE_PROJECT_NAME",
+    );
+    ExitCode::from(crate::USAGE_ERROR)
+}
+
+fn request(args: &FileArgs, stack: Option<&str>) -> Request {
     Request {
+        stack: stack.map(str::to_owned),
         files: args.files.clone(),
         env_files: args.env_files.clone(),
         profiles: args.profiles.iter().cloned().collect(),

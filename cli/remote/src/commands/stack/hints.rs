@@ -7,8 +7,6 @@ use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::{DesiredStack, Project};
 use skep_proto::spec::MountSource;
 
-use super::args::FileArgs;
-
 const OVERRIDES: [&str; 4] = [
     "compose.override.yaml",
     "compose.override.yml",
@@ -17,9 +15,8 @@ const OVERRIDES: [&str; 4] = [
 ];
 
 /// Returns the warnings about the files beside a project.
-pub(super) fn warnings(args: &FileArgs, wanted: &DesiredStack) -> Vec<String> {
-    let first = args
-        .files
+pub(super) fn warnings(files: &[PathBuf], wanted: &DesiredStack) -> Vec<String> {
+    let first = files
         .first()
         .map_or(Path::new("compose.yaml"), PathBuf::as_path);
     let directory = first.parent().unwrap_or(Path::new(""));
@@ -29,7 +26,7 @@ pub(super) fn warnings(args: &FileArgs, wanted: &DesiredStack) -> Vec<String> {
     let overrides = OVERRIDES.map(|name| directory.join(name));
     if let Some(unread) = overrides
         .iter()
-        .find(|path| args.files.len() < 2 && path.is_file() && *path != first)
+        .find(|path| files.len() < 2 && path.is_file() && *path != first)
     {
         warnings.push(format!(
             "{0} is not read; to use it, give both files: -c FILE -c {0}",
@@ -97,6 +94,7 @@ pub(super) fn with_build_advice(end: &RolloutResult, text: String, unbuilt: &[St
 
 #[cfg(test)]
 mod tests {
+    use super::super::args::FileArgs;
     use super::super::files;
     use super::*;
 
@@ -112,19 +110,19 @@ mod tests {
             env_files: Vec::new(),
             profiles: Vec::new(),
         };
-        let project = files::read_for(&args, None).unwrap().0;
+        let project = files::read_for(&args, None, false).unwrap().0;
         let wanted = files::wanted("shop", &project).unwrap();
-        assert_eq!(warnings(&args, &wanted), [""; 0]);
+        assert_eq!(warnings(&args.files, &wanted), [""; 0]);
 
         std::fs::write(&extra, "{}").unwrap();
         std::fs::write(mounted, "").unwrap();
-        let found = warnings(&args, &wanted);
+        let found = warnings(&args.files, &wanted);
         assert!(
             matches!(&found[..], [first, second] if first.contains("override.yaml is not read") && second.contains("configs")),
             "{found:?}"
         );
         args.files.push(extra);
-        assert_eq!(warnings(&args, &wanted).len(), 1);
+        assert_eq!(warnings(&args.files, &wanted).len(), 1);
 
         let unbuilt = unbuilt_images(&project, &wanted);
         let advice = |end| with_build_advice(&end, String::new(), &unbuilt);

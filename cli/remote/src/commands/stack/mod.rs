@@ -52,7 +52,7 @@ pub(crate) async fn run(
 /// Runs `skep stack config`, which needs no cluster.
 fn config(args: &ConfigArgs) -> anyhow::Result<ExitCode> {
     // Values are validated only when they are converted into specs. The shortest stack name makes no name too long.
-    let preview = files::preview(&args.files, "s")?;
+    let preview = files::preview(&args.files, None)?;
     files::wanted("s", &preview.project)?.validate_as_new()?;
     if !args.quiet {
         output::line(preview.canonical.trim_end())?;

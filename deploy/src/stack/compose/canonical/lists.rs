@@ -109,7 +109,7 @@ pub fn security_options(node: Node, path: &str, base: &PathBase) -> Result<Node,
     Ok(node)
 }
 
-/// Normalizes `env_file`, making paths absolute.
+/// Normalizes `env_file` or `label_file`, making paths absolute.
 pub fn env_files(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let list = match node.value {
@@ -157,38 +157,39 @@ pub fn extends(node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeE
     Ok(Node::map(&at, entries))
 }
 
-/// Normalizes `depends_on` to a map by service name.
+/// Adds the fields that a dependency leaves out.
+pub fn complete_dependency(dependency: &mut Node) {
+    let defaults = [
+        ("condition", Node::text(&dependency.at, "service_started")),
+        ("required", Node::plain(&dependency.at, true)),
+    ];
+    if let Some(fields) = dependency.as_map_mut() {
+        fields.retain(|key, entry| !key.starts_with("x-") && !entry.node.is_null());
+        for (key, default) in defaults {
+            fields.entry(key.into()).or_insert(Entry::new(default));
+        }
+    }
+}
+
+/// Normalizes `depends_on` to a map by service name. A name in a list stands for all default fields. A map stays as it is,
+/// so that its fields merge singly.
 pub fn dependencies(node: Node, path: &str) -> Result<Node, ComposeError> {
     let at = node.at.clone();
     let mut map = Map::new();
-    let conditions = |node: &Node| {
-        let condition = node.get("condition").cloned();
-        let required = node.get("required").cloned();
-        let started = || Node::text(&node.at, "service_started");
-        let entries = [
-            ("condition", condition.unwrap_or_else(started)),
-            (
-                "required",
-                required.unwrap_or_else(|| Node::plain(&node.at, true)),
-            ),
-        ];
-        Node::map(&node.at, entries)
-    };
     match node.value {
         Value::List(list) => {
             for item in list {
                 let name = item
                     .as_text()
                     .ok_or_else(|| item.unlike(path, "a service"))?;
-                map.insert(name.to_owned(), Entry::new(conditions(&item)));
+                let mut dependency = Node::map(&item.at, []);
+                complete_dependency(&mut dependency);
+                map.insert(name.to_owned(), Entry::new(dependency));
             }
         }
         Value::Map(entries) => {
             for (name, mut entry) in entries {
-                if !entry.node.is_null() && entry.node.as_map().is_none() {
-                    return Err(entry.node.unlike(&format!("{path}.{name}"), "a map"));
-                }
-                entry.node = conditions(&entry.node);
+                super::named(&mut entry.node, &format!("{path}.{name}"))?;
                 map.insert(name, entry);
             }
         }
@@ -203,6 +204,7 @@ pub fn networks(node: Node, path: &str) -> Result<Node, ComposeError> {
     let mut map = Map::new();
     let empty = |node: &Node| Node::new(&node.at, Value::Map(Map::new()));
     match node.value {
+        Value::List(list) if list.is_empty() => return Ok(Node::new(&at, Value::Null)),
         Value::List(list) => {
             for item in list {
                 let name = item

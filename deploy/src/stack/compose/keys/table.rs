@@ -1,7 +1,7 @@
 //! The keys of each map in a compose file. Pure.
 
-use super::MapSchema;
 use super::ValueSchema::{Listed, Map, Named, Value};
+use super::{MapSchema, refused};
 
 /// The top level of a file.
 pub const FILE: MapSchema = MapSchema {
@@ -17,6 +17,7 @@ pub const FILE: MapSchema = MapSchema {
         ("x-skep", Map(&STACK_EXTENSION)),
     ],
     ignored: &["models"],
+    refused: &[],
 };
 
 /// The options that apply to all services with data.
@@ -32,6 +33,7 @@ const STACK_EXTENSION: MapSchema = MapSchema {
         keys
     },
     ignored: &[],
+    refused: &[],
 };
 
 const INCLUDE: MapSchema = MapSchema {
@@ -41,6 +43,7 @@ const INCLUDE: MapSchema = MapSchema {
         ("env_file", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const SERVICE: MapSchema = MapSchema {
@@ -73,6 +76,7 @@ const SERVICE: MapSchema = MapSchema {
         ("image", Value),
         ("init", Value),
         ("ipc", Value),
+        ("label_file", Value),
         ("labels", Value),
         ("logging", Map(&LOGGING)),
         ("mem_limit", Value),
@@ -111,36 +115,23 @@ const SERVICE: MapSchema = MapSchema {
         "annotations",
         "attach",
         "build",
-        "cgroup",
         "cgroup_parent",
         "cgroupns_mode",
         "container_name",
         "cpu_count",
         "cpu_percent",
-        "cpu_rt_period",
-        "cpu_rt_runtime",
         "credential_spec",
         "develop",
-        "device_cgroup_rules",
         "domainname",
         "expose",
         "external_links",
-        "gpus",
         "isolation",
-        "label_file",
         "links",
         "mac_address",
-        "models",
-        "post_start",
-        "pre_stop",
-        "provider",
-        "runtime",
+        "pull_refresh_after",
         "stdin_open",
-        "storage_opt",
-        "use_api_socket",
-        "uts",
-        "volumes_from",
     ],
+    refused: refused::SERVICE,
 };
 
 const BLKIO: MapSchema = MapSchema {
@@ -153,31 +144,37 @@ const BLKIO: MapSchema = MapSchema {
         ("device_write_iops", Listed(&DISK_RATE)),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const DISK_WEIGHT: MapSchema = MapSchema {
     applies: &[("path", Value), ("weight", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const DISK_RATE: MapSchema = MapSchema {
     applies: &[("path", Value), ("rate", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const DEPENDENCY: MapSchema = MapSchema {
     applies: &[("condition", Value), ("required", Value)],
     ignored: &["restart"],
+    refused: &[],
 };
 
 const EXTENDS: MapSchema = MapSchema {
     applies: &[("service", Value), ("file", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const ENV_FILE: MapSchema = MapSchema {
     applies: &[("path", Value), ("required", Value), ("format", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const FILE_USE: MapSchema = MapSchema {
@@ -189,11 +186,13 @@ const FILE_USE: MapSchema = MapSchema {
         ("mode", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const DEVICE: MapSchema = MapSchema {
     applies: &[("source", Value), ("target", Value), ("permissions", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const HEALTHCHECK: MapSchema = MapSchema {
@@ -207,11 +206,13 @@ const HEALTHCHECK: MapSchema = MapSchema {
         ("disable", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const LOGGING: MapSchema = MapSchema {
     applies: &[("driver", Value), ("options", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const NETWORK_USE: MapSchema = MapSchema {
@@ -225,6 +226,7 @@ const NETWORK_USE: MapSchema = MapSchema {
         "link_local_ips",
         "mac_address",
     ],
+    refused: &[],
 };
 
 const PORT: MapSchema = MapSchema {
@@ -236,11 +238,13 @@ const PORT: MapSchema = MapSchema {
         ("host_ip", Value),
     ],
     ignored: &["name", "app_protocol"],
+    refused: &[],
 };
 
 const ULIMIT: MapSchema = MapSchema {
     applies: &[("soft", Value), ("hard", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const MOUNT: MapSchema = MapSchema {
@@ -254,21 +258,25 @@ const MOUNT: MapSchema = MapSchema {
         ("tmpfs", Map(&MOUNT_TMPFS)),
     ],
     ignored: &["consistency", "image"],
+    refused: &[],
 };
 
 const MOUNT_BIND: MapSchema = MapSchema {
     applies: &[("propagation", Value), ("recursive", Value)],
     ignored: &["create_host_path", "selinux"],
+    refused: &[],
 };
 
 const MOUNT_VOLUME: MapSchema = MapSchema {
     applies: &[("nocopy", Value), ("subpath", Value), ("labels", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const MOUNT_TMPFS: MapSchema = MapSchema {
     applies: &[("size", Value), ("mode", Value), ("options", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 /// The options that Docker does not have. Its tools ignore this key.
@@ -286,6 +294,7 @@ const EXTENSION: MapSchema = MapSchema {
         keys
     },
     ignored: &[],
+    refused: &[],
 };
 
 const AUTOSCALE: MapSchema = MapSchema {
@@ -296,6 +305,7 @@ const AUTOSCALE: MapSchema = MapSchema {
         ("window", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const DEPLOY: MapSchema = MapSchema {
@@ -311,6 +321,7 @@ const DEPLOY: MapSchema = MapSchema {
         ("placement", Map(&PLACEMENT)),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const UPDATE: MapSchema = MapSchema {
@@ -323,16 +334,19 @@ const UPDATE: MapSchema = MapSchema {
         ("order", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const RESOURCES: MapSchema = MapSchema {
     applies: &[("limits", Map(&LIMITS)), ("reservations", Map(&RESERVED))],
     ignored: &[],
+    refused: &[],
 };
 
 const LIMITS: MapSchema = MapSchema {
     applies: &[("cpus", Value), ("memory", Value), ("pids", Value)],
     ignored: &["devices"],
+    refused: &[],
 };
 
 const RESERVED: MapSchema = MapSchema {
@@ -341,17 +355,20 @@ const RESERVED: MapSchema = MapSchema {
         ("memory", Value),
         ("generic_resources", Listed(&GENERIC)),
     ],
-    ignored: &["devices", "pids"],
+    ignored: &["pids"],
+    refused: refused::RESERVED,
 };
 
 const GENERIC: MapSchema = MapSchema {
     applies: &[("discrete_resource_spec", Map(&DISCRETE))],
     ignored: &[],
+    refused: &[],
 };
 
 const DISCRETE: MapSchema = MapSchema {
     applies: &[("kind", Value), ("value", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const RESTART: MapSchema = MapSchema {
@@ -362,6 +379,7 @@ const RESTART: MapSchema = MapSchema {
         ("window", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const PLACEMENT: MapSchema = MapSchema {
@@ -371,11 +389,13 @@ const PLACEMENT: MapSchema = MapSchema {
         ("max_replicas_per_node", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 const PREFERENCE: MapSchema = MapSchema {
     applies: &[("spread", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const NETWORK: MapSchema = MapSchema {
@@ -390,22 +410,26 @@ const NETWORK: MapSchema = MapSchema {
         ("labels", Value),
     ],
     ignored: &["enable_ipv4", "enable_ipv6"],
+    refused: &[],
 };
 
 /// `external: {name: …}`, the syntax before schema 3.4.
 const EXTERNAL: MapSchema = MapSchema {
     applies: &[("name", Value)],
     ignored: &[],
+    refused: &[],
 };
 
 const IPAM: MapSchema = MapSchema {
     applies: &[("driver", Value), ("config", Listed(&IPAM_CONFIG))],
     ignored: &["options"],
+    refused: &[],
 };
 
 const IPAM_CONFIG: MapSchema = MapSchema {
     applies: &[("subnet", Value), ("gateway", Value), ("ip_range", Value)],
     ignored: &["aux_addresses"],
+    refused: &[],
 };
 
 const VOLUME: MapSchema = MapSchema {
@@ -417,6 +441,7 @@ const VOLUME: MapSchema = MapSchema {
         ("labels", Value),
     ],
     ignored: &[],
+    refused: &[],
 };
 
 /// A secret or config.
@@ -430,5 +455,6 @@ const SECRET_OR_CONFIG: MapSchema = MapSchema {
         ("labels", Value),
         ("template_driver", Value),
     ],
-    ignored: &["driver", "driver_opts"],
+    ignored: &["driver_opts"],
+    refused: refused::SECRET_OR_CONFIG,
 };

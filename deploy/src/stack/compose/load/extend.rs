@@ -5,53 +5,54 @@ use std::path::{Path, PathBuf};
 
 use skep_proto::limits::YAML_DEPTH;
 
-use super::Loader;
+use super::{Document, Loader};
 use crate::stack::compose::budget::Extent;
 use crate::stack::compose::canonical::directory_of;
 use crate::stack::compose::merge;
+use crate::stack::compose::tags::Tags;
 use crate::stack::compose::tree::{Map, Node, Value};
 use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
 /// Merges every service of a document onto the service that it extends.
 pub fn apply(
     loader: &mut Loader<'_>,
-    mut document: Node,
+    document: &mut Document,
     path: &Path,
     names: &BTreeMap<String, String>,
-) -> Result<Node, ComposeError> {
-    let Some(services) = document.get("services").and_then(Node::as_map).cloned() else {
-        return Ok(document);
-    };
-    if !services
-        .values()
-        .any(|entry| entry.node.get("extends").is_some())
-    {
-        return Ok(document);
+) -> Result<(), ComposeError> {
+    let mut extended = Vec::new();
+    for (name, entry) in services(document).into_iter().flatten() {
+        if entry.node.get("extends").is_some() {
+            let node = resolved(loader, document, name, path, names, &mut Vec::new())?;
+            extended.push((name.clone(), node));
+        }
     }
-    let mut out = services.clone();
-    for (name, entry) in &mut out {
-        let mut seen = Vec::new();
-        entry.node = resolved(loader, &services, name, path, names, &mut seen)?;
+
+    for (name, node) in extended {
+        let services = document.root.map_at("services");
+        if let Some(entry) = services.and_then(|services| services.get_mut(&name)) {
+            entry.node = node;
+        }
     }
-    if let Value::Map(map) = &mut document.value
-        && let Some(entry) = map.get_mut("services")
-    {
-        entry.node.value = Value::Map(out);
-    }
-    Ok(document)
+    Ok(())
+}
+
+fn services(document: &Document) -> Option<&Map> {
+    document.root.get("services")?.as_map()
 }
 
 fn resolved(
     loader: &mut Loader<'_>,
-    services: &Map,
+    document: &Document,
     name: &str,
     path: &Path,
     names: &BTreeMap<String, String>,
     seen: &mut Vec<(PathBuf, String)>,
 ) -> Result<Node, ComposeError> {
-    let Some(entry) = services.get(name) else {
+    let Some(entry) = services(document).and_then(|services| services.get(name)) else {
         let at = SourceLocation::whole(&path.to_string_lossy());
-        let near = nearest(name, services.keys().map(String::as_str));
+        let known = services(document).into_iter().flat_map(Map::keys);
+        let near = nearest(name, known.map(String::as_str));
         return Err(ComposeError::new(
             &at,
             format!("there is no service \"{name}\" to extend{near}"),
@@ -84,13 +85,13 @@ fn resolved(
         ));
     }
     let elsewhere;
-    let services = if file == path {
-        services
+    let source = if file == path {
+        document
     } else {
-        elsewhere = services_of(loader, &file, names)?;
+        elsewhere = load(loader, &file, names)?;
         &elsewhere
     };
-    let below = match resolved(loader, services, base, &file, names, seen) {
+    let mut below = match resolved(loader, source, base, &file, names, seen) {
         Ok(below) => below,
         Err(problem) if problem.at.line == 0 => {
             return Err(ComposeError::new(
@@ -101,20 +102,28 @@ fn resolved(
         Err(problem) => return Err(problem),
     };
     seen.pop();
+
+    if let Some(tags) = document.tags.of_service(name) {
+        tags.remove_from(&mut below);
+    }
     Ok(merge::merge_service(below, node))
 }
 
-/// Loads the services of another file. Their relative paths resolve against that file's directory.
-fn services_of(
+/// Loads another file, without what it includes. Its relative paths resolve against its own directory.
+fn load(
     loader: &mut Loader<'_>,
     file: &Path,
     names: &BTreeMap<String, String>,
-) -> Result<Map, ComposeError> {
-    let mut services = Map::new();
-    for document in loader.documents(file, file, &directory_of(file), names)? {
-        if let Some(found) = document.get("services").and_then(Node::as_map) {
-            services.extend(found.clone());
-        }
+) -> Result<Document, ComposeError> {
+    let mut whole = Document {
+        root: Node::map(&SourceLocation::whole(&file.to_string_lossy()), []),
+        tags: Tags::default(),
+    };
+    for root in loader.parse(file)?.documents {
+        let Document { root, tags } = loader.normalize(root, &directory_of(file), names)?;
+        tags.remove_from(&mut whole.root);
+        whole.root = merge::merge(whole.root, root);
+        whole.tags = tags;
     }
-    Ok(services)
+    Ok(whole)
 }
