@@ -428,6 +428,29 @@ mod tests {
         assert!(results(path, 9, None).is_empty());
     }
 
+    /// A daemon would remove these entries for their age, so only the files are read.
+    #[test]
+    fn the_entries_of_release_00bbb07a_are_read() {
+        let root = tempfile::tempdir().unwrap();
+        let packed = include_bytes!("../../../tests/fixtures/00bbb07a/manager.tar.zst");
+        let mut packed = tar::Archive::new(zstd::Decoder::new(&packed[..]).unwrap());
+        packed.unpack(root.path()).unwrap();
+        let directory = root.path().join("audit");
+
+        assert_eq!(results(&directory, 500, None).len(), 53);
+
+        let query = wire::AuditQuery {
+            limit: 1,
+            object: "gone".to_owned(),
+            ..Default::default()
+        };
+        let last = read(&directory, &query).unwrap().remove(0);
+        assert_eq!(
+            [last.by, last.action, last.result],
+            ["root@node-1", "remove-service", "accepted"]
+        );
+    }
+
     #[test]
     fn a_flood_displaces_only_the_entries_of_its_token() {
         let directory = tempfile::tempdir().unwrap();

@@ -126,8 +126,8 @@ pub(crate) fn broken_rule(
         .services()
         .filter(|it| it.removed.is_none())
         .find_map(|owner| {
-            let rules = owner.spec.options().placement.affinity.into_iter();
-            rules.filter(|it| !it.preferred).find(|rule| {
+            let rules = owner.spec.options().placement.affinity.iter();
+            rules.filter(|it| !it.preferred).cloned().find(|rule| {
                 if owner.id == task.service {
                     rule.by.as_ref().is_some_and(|it| it.of(node).is_none())
                         || is_there(rule, &rule.service) == rule.away

@@ -98,3 +98,26 @@ fn a_log_with_a_damaged_description_is_kept_and_a_foreign_directory_is_left_alon
     assert!(!archive.path("api1").exists());
     assert!(root.path().join("lost+found").exists());
 }
+
+/// A daemon would remove this log for its age, so only the archive is opened.
+#[test]
+fn a_log_that_release_00bbb07a_has_kept_is_read() {
+    use skep_runtime::logs::{Next, Range, Reader};
+
+    let root = tempfile::tempdir().unwrap();
+    let packed = include_bytes!("../../../../tests/fixtures/00bbb07a/worker.tar.zst");
+    let mut packed = tar::Archive::new(zstd::Decoder::new(&packed[..]).unwrap());
+    packed.unpack(root.path()).unwrap();
+
+    let archive = LogArchive::open(root.path().join(DIRECTORY));
+
+    let logs = archive.logs(&|log| log.service == "gone");
+    let [(_, path)] = &logs[..] else {
+        panic!("{archive:?}")
+    };
+    let mut reader = Reader::open(path.clone(), Range::default()).unwrap();
+    let Next::Records(records) = reader.read_on().unwrap() else {
+        panic!("{} has no records", path.display())
+    };
+    assert_eq!(records.len(), 3);
+}
