@@ -2,6 +2,7 @@
 
 mod databases;
 mod faults;
+mod harmless;
 mod proofs;
 mod site;
 mod workflow;

@@ -302,8 +302,17 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.back_up("db");
     update("--backup-load=busybox grep answer >/rows/kept; redis-cli -e </rows/kept");
     site.fails("backup restore db", "50% of the data is missing");
-    // A small loss fails too, until it is tolerated.
-    site.exec(ON, "db", "redis-cli set answers $(seq -s, 400)");
+    // The user's check decides, however the sizes differ.
+    update("--backup-drill-command=test $(redis-cli get answer) = 42");
+    assert!(!site.ok("backup restore db").contains("except for"));
+
+    // A tolerance that the user has set is exact.
+    update("--backup-load-tolerance=0");
+    site.exec(
+        ON,
+        "db",
+        "redis-cli set visits 17; redis-cli set answers $(seq -s, 400)",
+    );
     site.back_up("db");
     let drill = "drill restore db -- redis-cli ping";
     site.fails(drill, "--backup-load-tolerance 1");
@@ -316,6 +325,46 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     // Without -e, the client goes on after an error.
     update("--backup-load=busybox sed 's/set visits/wrong/' >/rows/kept; redis-cli </rows/kept");
     site.fails("backup restore db", "has printed: ERR unknown command");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_dump_that_is_shorter_after_its_load_is_restored() {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
+    POSTGRES.load(&site);
+    POSTGRES.create(&site, "db", "--update-monitor 1s");
+    site.configure("");
+    let bin = "/usr/lib/postgresql/15/bin";
+    let dump = format!("--backup-dump={bin}/pg_dump -h /tmp -Fc");
+    let load = format!("--backup-load={bin}/pg_restore -h /tmp --exit-on-error -d postgres");
+    site.cluster
+        .skep(ON, &["service", "update", &dump, &load, "db"]);
+
+    let sql = |text: &str| {
+        let psql = format!("{bin}/psql");
+        site.cluster
+            .attempt(ON, &["task", "exec", "db", &psql, "-h/tmp", "-Atc", text])
+    };
+    site.cluster
+        .until("the database runs", || sql("select 1").code == 0);
+    // The archive lists object IDs as text. This uses the short ones up, which a load gives out again.
+    let use_ids = "do $$ begin for i in 1..90000 loop perform lo_unlink(lo_create(0)); commit; end loop; end $$";
+    assert_eq!(
+        sql("alter database postgres set synchronous_commit = off").code,
+        0
+    );
+    assert_eq!(sql(use_ids).code, 0);
+    for table in 0..20 {
+        let create = format!(
+            "create table t{table} (id serial primary key); insert into t{table} default values"
+        );
+        assert_eq!(sql(&create).code, 0);
+    }
+
+    site.back_up("db");
+    assert!(!site.ok("backup restore db").contains("except for"));
+    site.cluster
+        .until("the rows are back", || sql("table t19").out == "1\n");
 }
 
 fn dump_passes_its_drill(database: &Database, dump: &str, load: &str) {
@@ -388,6 +437,10 @@ fn the_same_check_fails_without_the_freeze() {
     let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
     POSTGRES.start_writing(&site);
 
-    assert!(archive_is_whole(&site, "frozen", "--consistent"));
-    assert!((0..5).any(|number| !archive_is_whole(&site, &format!("live-{number}"), "")));
+    assert!(archive_is_whole(&site, "frozen", ""));
+    assert!((0..5).any(|number| !archive_is_whole(
+        &site,
+        &format!("live-{number}"),
+        "--consistent=false"
+    )));
 }

@@ -120,8 +120,9 @@ fn unusual_files_are_restored() {
     const ATTRIBUTES: [&str; 3] = ["security.NTACL", "trusted.overlay.opaque", "user.kept"];
     const LINKS: &str = "cd /rows; readlink latin1 | od -c; stat -c %h pipe";
 
-    for (restic, keeps_holes) in [(debian_restic(), false), (conda_restic(), true)] {
+    for (restic, skips_holes) in [(debian_restic(), false), (conda_restic(), true)] {
         let site = Site::new(Cluster::up(SKEP, 1, 0), &restic);
+        site.mount_disk(ON, "ext4", "400M");
         site.configure("");
         site.create_counter("db", ON, "--stop-grace-period 0s");
         let fill = r"cd /rows; truncate -s 64M sparse; ln -s $(printf 'caf\351') latin1; mkfifo pipe; ln pipe same";
@@ -142,8 +143,16 @@ fn unusual_files_are_restored() {
             let length = rustix::fs::getxattr(&file, name, &mut [0_u8; 8][..]);
             assert_eq!(length, Ok(1), "{name}");
         }
-        if keeps_holes {
+        site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
+
+        // This file is larger than its disk.
+        site.exec(ON, "db", "truncate -s 600M /rows/sparse");
+        site.back_up("db");
+        if skips_holes {
+            site.ok("backup restore db");
             site.exec(ON, "db", "test $(stat -c %b /rows/sparse) -lt 8192");
+        } else {
+            site.fails("backup restore db", "install restic 0.15 or later");
         }
     }
 }
