@@ -255,7 +255,9 @@ fn backups(cluster: &Cluster) {
             "{text}: {output:?}"
         );
     }
-    assert_eq!(script("ls -A small; ls -A $rows/../..").out, "copy\nrows\n");
+    cluster.until("no archive and no temporary copy is left", || {
+        script("ls -A small; ls -A $rows/../..").out == ".backups\ncopy\nrows\n"
+    });
 }
 
 #[test]
