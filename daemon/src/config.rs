@@ -67,7 +67,7 @@ pub struct Settings {
 }
 
 /// The configuration file. Unknown keys are rejected.
-#[derive(Deserialize, Default)]
+#[derive(Deserialize, Default, Clone)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct File {
     data_root: Option<PathBuf>,
@@ -100,7 +100,7 @@ struct File {
 }
 
 /// Registry mirrors: a list for docker.io, as in Docker, or a list for each registry.
-#[derive(Deserialize)]
+#[derive(Deserialize, Clone)]
 #[serde(untagged)]
 enum Mirrors {
     OfDefault(Vec<String>),
@@ -117,8 +117,24 @@ impl Default for Mirrors {
 ///
 /// # Errors
 /// Fails with the invalid file or option.
-pub fn read(mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings> {
-    let mut file = read_file(args.config.as_deref())?;
+pub fn read(args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings> {
+    let file = read_file(args.config.as_deref())?;
+    let path = args.config.clone().unwrap_or_else(|| DEFAULT_FILE.into());
+
+    // The file is to blame if it fails without the flags too.
+    merge(file.clone(), args, host).or_else(|error| {
+        merge(file, DaemonArgs::default(), None)
+            .with_context(|| format!("the configuration {} is invalid", path.display()))?;
+        Err(error)
+    })
+}
+
+fn merge(mut file: File, mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings> {
+    let log_level = match (&args.log_level, &file.log_level) {
+        (Some(flag), _) => log_filter(flag).context("--log-level")?,
+        (None, Some(key)) => log_filter(key).context("log-level")?,
+        (None, None) => "info".to_owned(),
+    };
     let engine_api = merge_engine_api(&mut file, std::mem::take(&mut args.engine_api))?;
     let guard = guard(&file)?;
     let registries = registries(&mut file, &args)?;
@@ -137,7 +153,7 @@ pub fn read(mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings
     };
     skep_proto::validate::node_description(&description, None)?;
     let exec_root = absolute(
-        "--exec-root",
+        "exec-root",
         args.exec_root
             .or(file.exec_root)
             .unwrap_or_else(|| DEFAULT_EXEC_ROOT.into()),
@@ -147,17 +163,9 @@ pub fn read(mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings
         None => exec_root.join("skep.sock"),
         Some(address) => socket_of(address)?,
     };
-    let log_level = args
-        .log_level
-        .or(file.log_level)
-        .unwrap_or_else(|| "info".into());
-    let level = log_level.split(',').next().unwrap_or_default();
-    if !["error", "warn", "info", "debug", "trace"].contains(&level) {
-        bail!("--log-level {log_level}: expected error, warn, info, debug or trace");
-    }
     Ok(Settings {
         data_root: absolute(
-            "--data-root",
+            "data-root",
             args.data_root
                 .or(file.data_root)
                 .unwrap_or_else(|| DEFAULT_DATA_ROOT.into()),
@@ -181,6 +189,18 @@ pub fn read(mut args: DaemonArgs, host: Option<&str>) -> anyhow::Result<Settings
         group: file.group,
         guard,
     })
+}
+
+/// Checks a log filter, and writes the level at its start in lower case.
+fn log_filter(text: &str) -> anyhow::Result<String> {
+    let (level, rest) = text.split_at(text.find(',').unwrap_or(text.len()));
+    let level = level.to_ascii_lowercase();
+    if !["error", "warn", "info", "debug", "trace"].contains(&level.as_str()) {
+        bail!("{text:?}: expected error, warn, info, debug or trace");
+    }
+    let filter = level + rest;
+    tracing_subscriber::EnvFilter::try_new(&filter).with_context(|| format!("{text:?}"))?;
+    Ok(filter)
 }
 
 /// Returns the settings of the TCP listener; names in flags add to those in the file.

@@ -78,7 +78,7 @@ fn registry_settings_come_from_the_file_and_the_command_line() {
 
     std::fs::write(&path, "insecure-registries = [\"http://a.lan\"]\n").unwrap();
     let wrong = read(super::tests::args(Some(path)), None);
-    assert!(wrong.unwrap_err().to_string().contains("http://a.lan"));
+    assert!(format!("{:#}", wrong.unwrap_err()).contains("http://a.lan"));
 }
 
 #[test]
@@ -109,6 +109,30 @@ fn metrics_are_off_unless_an_address_is_named() {
     assert_eq!(port(read(at(&args), None).unwrap().metrics), Some(9323));
     args.metrics_addr = Some(SocketAddr::from(([127, 0, 0, 1], 1)));
     assert_eq!(port(read(args, None).unwrap().metrics), Some(1));
+}
+
+#[test]
+fn a_log_level_has_any_case_and_an_error_names_its_source() {
+    let (_dir, args) = with_file("log-level = 'INFO,Skep=debug'");
+    assert_eq!(read(args, None).unwrap().log_level, "info,Skep=debug");
+
+    for text in [
+        "log-level = 'loud'",
+        "image-gc-threshold = 0",
+        "data-root = ''",
+    ] {
+        let (_dir, args) = with_file(text);
+        let error = format!("{:#}", read(args, None).unwrap_err());
+        assert!(
+            error.starts_with("the configuration /") && !error.contains("--"),
+            "{error}"
+        );
+    }
+
+    let (_dir, mut args) = with_file("log-level = 'info'");
+    args.log_level = Some("loud".into());
+    let error = format!("{:#}", read(args, None).unwrap_err());
+    assert!(error.starts_with("--log-level: \"loud\""), "{error}");
 }
 
 #[test]
