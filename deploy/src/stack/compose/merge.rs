@@ -161,7 +161,7 @@ fn rule(path: &[String]) -> Rule {
             | "security_opt" | "tmpfs",
         ]
         | ["networks", _, "aliases"]
-        | ["build", "tags"]
+        | ["build", "cache_from" | "tags"]
         | ["extra_hosts", _] => Rule::Set,
         _ => Rule::Natural,
     }

@@ -44,7 +44,7 @@ impl ServiceFiles<'_> {
                 Some((name.clone(), entry.node.as_text()?.to_owned()))
             }));
 
-            // A label file can refer only to labels from files.
+            // A label file can refer only to labels from files, those of earlier files first.
             let is_environment = key == "env_file";
             let path = format!("services.{name}.{key}");
             let mut found = Map::new();
@@ -55,7 +55,7 @@ impl ServiceFiles<'_> {
                     known: if is_environment {
                         self.variables
                     } else {
-                        &none
+                        &earlier
                     },
                     service: if is_environment { &own_values } else { &none },
                     earlier: &earlier,

@@ -1,24 +1,17 @@
-//! Compares how skep reads generated stack files with `docker stack config` and `docker compose config`, both from
-//! conda-forge. None of them talks to a daemon.
+//! Compares single values: env files, variables, ports and mounts.
 //!
 //! The tools print a file in the long syntax and with all variables resolved. skep must read the original as it reads
-//! the output of one of the tools that accept it. `SKEP_SEED` and `SKEP_CASES` choose other input.
+//! the output of one of the tools that accept it.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
-use std::sync::LazyLock;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
-use skep_harness::packages;
 
-const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
+use super::{COMPOSE, DOCKER, SKEP, setting};
+
 const STACK_CONFIG: [&str; 4] = ["stack", "config", "-c", "compose.yaml"];
 const COMPOSE_CONFIG: [&str; 5] = ["-f", "compose.yaml", "config", "--format", "json"];
 /// The warnings for input that skep reads as neither tool does: an empty variable that the shell sets, in a file that
@@ -28,11 +21,6 @@ const KNOWN: [&str; 3] = [
     "Compose would take the comment as the value",
     "Compose reads a backslash in this value differently",
 ];
-
-static DOCKER: LazyLock<PathBuf> =
-    LazyLock::new(|| packages::conda("docker-cli", "docker").join("docker"));
-static COMPOSE: LazyLock<PathBuf> =
-    LazyLock::new(|| packages::conda("docker-compose", "docker-compose").join("docker-compose"));
 
 /// A line of a service, and the content of `web.env`.
 type Case = (String, String);
@@ -94,7 +82,6 @@ fn services(printed: &str) -> String {
 }
 
 fn compare(generate: fn(&mut Generator) -> Case) {
-    let setting = |name, default| std::env::var(name).map_or(default, |it| it.parse().unwrap());
     let (seed, cases) = (setting("SKEP_SEED", 1), setting("SKEP_CASES", 150));
     let mut generator = Generator(StdRng::seed_from_u64(seed));
     let place = tempfile::Builder::new().prefix("stack").tempdir().unwrap();
