@@ -259,7 +259,13 @@ impl Step<'_> {
         let lack = recovery::lack(state, observed, turn);
         if turn.phase == TurnPhase::Granted {
             let boots = turn.boot_id.as_ref().zip(observed.boot_id.as_ref());
-            if boots.is_some_and(|(before, current)| before != current) {
+            let has_rebooted = boots.is_some_and(|(before, current)| before != current);
+
+            // The boot ID comes before the node's first report. Until that is committed, the tasks that ended with the machine
+            // still count as running, and only the granted turn keeps other stops from relying on them.
+            let live = observed.liveness.nodes.get(&turn.node);
+            let has_reported = live.is_none_or(|live| live.session == SessionState::Open);
+            if has_rebooted && has_reported {
                 return Some(entering(turn, TurnPhase::Recovering, now));
             }
             return expire(lack.unwrap_or_else(|| {

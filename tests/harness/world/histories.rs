@@ -2,6 +2,7 @@
 
 mod identities;
 mod long_waits;
+mod reboots;
 mod unreported;
 mod updates;
 

@@ -10,7 +10,7 @@ use skep_manager::state::{Change, State};
 use skep_manager::testing::Observations;
 use skep_manager::testing::maintenance::{self, Voters};
 use skep_proto::drill::MINIMUM;
-use skep_proto::ids::{NodeId, RaftId, RequestId};
+use skep_proto::ids::{NodeId, RaftId, RequestId, TaskId};
 use skep_proto::node::{ManagerStatus, Node, Role};
 use skep_proto::spec::{UpdateConfig, UpdateOrder};
 
@@ -83,7 +83,9 @@ pub(super) struct Operators {
     grants: BTreeMap<RequestId, (u64, u64)>,
     /// The machines that are off, and until when.
     pub(super) away: BTreeMap<NodeId, u64>,
-    boots: BTreeMap<NodeId, u64>,
+    pub(super) boots: BTreeMap<NodeId, u64>,
+    /// The tasks whose containers have ended with their machines.
+    pub(super) ended: BTreeSet<TaskId>,
     failure: Option<Failure>,
     succeeded: u64,
 }
@@ -194,7 +196,7 @@ impl Operators {
         });
     }
 
-    fn reboot_machines(&mut self, world: &mut World) {
+    pub(super) fn reboot_machines(&mut self, world: &mut World) {
         let now = world.now;
         for (node, turn) in self.turns.clone() {
             if self.flaw != Some(Flaw::NoTurns) && !maintenance::is_granted(&world.newest, turn) {
@@ -220,7 +222,10 @@ impl Operators {
                     *self.boots.entry(*node).or_default() += 1;
                     machine.start(now);
                 }
-                Some(_) => machine.alive = false,
+                Some(_) => {
+                    self.ended.extend(machine.running());
+                    machine.alive = false;
+                }
                 None => {}
             }
         }
@@ -245,7 +250,7 @@ impl Operators {
 }
 
 impl World {
-    fn with_workloads(seed: u64) -> Self {
+    pub(super) fn with_workloads(seed: u64) -> Self {
         let mut world = Self::new(seed, None);
         world.faults = false;
 
@@ -305,7 +310,7 @@ impl World {
         maintenance::observe(observed, state, voters, &boot_id);
     }
 
-    fn check_minimums(&mut self) {
+    pub(super) fn check_minimums(&mut self) {
         let running =
             BTreeSet::from_iter(self.machines.values().flat_map(|machine| machine.running()));
         for Workload { name, minimum, .. } in SERVICES {

@@ -152,7 +152,15 @@ impl World {
     /// Whether a reboot or a volume move may stop tasks that an update has not given up.
     pub(super) fn stops_beside_updates(&self, state: &State) -> bool {
         let mut moves = volume_move::all(state).iter();
+        // A plan from during a shutdown may be committed after the machine is back, and before it has reported.
+        let turns = self.maintenance.iter();
+        let ended = turns.flat_map(|operators| &operators.ended);
+        let is_unreported = ended
+            .filter_map(|id| state.task(*id))
+            .any(|task| task.desired == TaskState::Running && !task.status.state.ended());
+
         !self.shutting_down().is_empty()
+            || is_unreported
             || self
                 .stops
                 .iter()
