@@ -10,10 +10,11 @@ use skep_manager::state::{Change, Entry};
 use skep_proto::ids::{NetworkId, ServiceId, TaskId};
 use skep_proto::service::{Service, UpdateState};
 use skep_proto::spec::{ContainerSpec, FailureAction, Mode, ServiceSpec, UpdateConfig};
-use skep_proto::task::{Task, TaskState, TaskStatus};
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use skep_harness::builders;
+use skep_harness::check::updates_keep_what_they_promise;
 
 use crate::fixture::Bench;
 use crate::updates::config;
@@ -24,8 +25,13 @@ const NET: NetworkId = NetworkId::new(300);
 impl Bench {
     /// Asks for the next version, after a job.
     fn after_a_job(&mut self) {
+        self.after_a_job_with(|_| {});
+    }
+
+    fn after_a_job_with(&mut self, edit: impl FnOnce(&mut ServiceSpec)) {
         let old = self.service();
         let mut spec = old.spec.as_ref().clone();
+        edit(&mut spec);
         spec.task.force += 1;
         let image = ContainerSpec::new("skep/hello").image;
         let job = builders::service(JOB.bits(), job_before(&spec, image, vec!["migrate".into()]));
@@ -300,4 +306,33 @@ fn no_job_runs_if_no_task_is_replaced() {
         spec.task.force += 1;
     });
     assert_eq!(job, Err(BeforeError::Job(name())));
+}
+
+#[test]
+fn a_rollback_fills_a_slot_that_was_scaled_away_during_its_replacement() {
+    let update = UpdateConfig {
+        parallelism: 2,
+        ..failing(FailureAction::Rollback)
+    };
+    let mut bench = Bench::serving(3, 2, update);
+    bench.new_version();
+    bench.after_a_job_with(|spec| spec.mode = Mode::Replicated { replicas: 1 });
+    bench.rest();
+    assert!(bench.update().replacing.contains(&Slot::Replica(2)));
+
+    let job = bench.job();
+    bench.reports(&job, TaskState::Failed, Some(1));
+    let before = bench.state.clone();
+    let wall = WallTime::from_unix_millis(bench.now);
+    let entry = bench.pass().into_entry(before.time(), wall);
+    bench.state.apply(before.applied() + 1, &entry);
+    assert_eq!(bench.update().state, UpdateState::RollbackStarted);
+    assert_eq!(
+        updates_keep_what_they_promise(&before, &bench.state),
+        Ok(())
+    );
+
+    bench.rest();
+    assert_eq!(bench.update().state, UpdateState::RollbackCompleted);
+    assert_eq!(bench.running(bench.service().template), 2);
 }

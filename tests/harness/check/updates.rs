@@ -68,11 +68,12 @@ pub fn updates_keep_what_they_promise(before: &State, after: &State) -> Check {
         let Some(update) = service.unfinished() else {
             continue;
         };
-        let old = before.service(service.id).and_then(|it| it.unfinished());
+        let earlier = before.service(service.id);
+        let old = earlier.and_then(|it| it.unfinished());
         no_more_than_parallelism(service, old, update)?;
         no_more_than_come_first((before, after), service, old, update)?;
-        if let Some(old) = old {
-            given_up_until_it_runs(after, service, old, update)?;
+        if let Some((earlier, old)) = earlier.zip(old) {
+            given_up_until_it_runs(after, (earlier, service), old, update)?;
         }
         for task in after.tasks_of(service.id) {
             let stopping = task.desired == TaskState::Shutdown;
@@ -136,9 +137,17 @@ fn no_more_than_come_first(
     Ok(())
 }
 
-fn given_up_until_it_runs(state: &State, service: &Service, old: &Update, new: &Update) -> Check {
+fn given_up_until_it_runs(
+    state: &State,
+    (earlier, service): (&Service, &Service),
+    old: &Update,
+    new: &Update,
+) -> Check {
     for slot in old.replacing.difference(&new.replacing) {
-        let wanted = match (slot, service.spec.mode.replicas()) {
+        // A slot that was scaled away is a new one when a rollback restores the replica count.
+        let replicas = earlier.spec.mode.replicas();
+        let replicas = replicas.min(service.spec.mode.replicas());
+        let wanted = match (slot, replicas) {
             (Slot::Replica(number), Some(replicas)) => *number <= replicas,
             (Slot::Node(home), _) => takes_part(state, service, *home),
             _ => true,
