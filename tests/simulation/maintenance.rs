@@ -6,7 +6,7 @@ use skep_harness::world::maintenance::{Flaw, simulate_with_maintenance};
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 2;
+pub const SEEDS: u64 = 3;
 
 #[test]
 fn turns_keep_the_quorum_and_the_minimum_of_each_service() {
