@@ -175,7 +175,7 @@ impl Logins {
     }
 
     /// Returns the name of the credential helper that is configured for this registry alone.
-    pub(super) fn own_helper(&self, registry: &str) -> Option<&str> {
+    pub(super) fn own_program(&self, registry: &str) -> Option<&str> {
         let helpers = self.file.get("credHelpers")?;
         helpers
             .get(registry)
@@ -185,7 +185,7 @@ impl Logins {
 
     /// Returns the credential helper configured for a registry, if any.
     fn program(&self, registry: &str) -> Option<CredentialHelper> {
-        let own = self.own_helper(registry);
+        let own = self.own_program(registry);
         let named = own.or_else(|| self.file.get("credsStore")?.as_str())?;
         (!named.is_empty()).then(|| CredentialHelper::new(named))
     }

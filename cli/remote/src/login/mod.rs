@@ -19,7 +19,9 @@ pub(crate) fn of_image(image: &str) -> anyhow::Result<Option<RegistryAuth>> {
 
     // That of Amazon ECR reports each of its failures so. The image may be public, so the command goes on.
     if auth.is_none()
-        && let Some(name) = logins.own_helper(&registry).filter(|name| !name.is_empty())
+        && let Some(name) = logins
+            .own_program(&registry)
+            .filter(|name| !name.is_empty())
     {
         crate::output::notice(&format!(
             "Warning: the credential helper docker-credential-{name} has returned no login for {registry}, and its own log may say why"

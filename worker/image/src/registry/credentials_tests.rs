@@ -147,7 +147,7 @@ async fn a_self_signed_certificate_is_trusted_only_if_it_is_listed_valid_and_for
 }
 
 /// Returns a registry that gives `response` to all but the login `node:fresh`, and a node whose helper runs `script`.
-async fn node_with_helper(
+async fn node_with_login(
     response: fn() -> FakeResponse,
     script: &str,
     directory: &Path,
@@ -194,7 +194,7 @@ async fn a_refused_or_rate_limited_pull_uses_the_login_of_the_node() {
     for response in [REFUSED, LIMITED] {
         let directory = tempfile::tempdir().unwrap();
         let script = r#"echo '{"Username": "node", "Secret": "fresh"}'"#;
-        let (registry, registries) = node_with_helper(response, script, directory.path()).await;
+        let (registry, registries) = node_with_login(response, script, directory.path()).await;
         for expired in [None, Some(&login())] {
             let found = registries.resolve(&image(&registry), expired).await;
             assert_eq!(found.unwrap().digest, sample().digest());
@@ -210,7 +210,7 @@ async fn a_credential_helper_that_gives_no_usable_login_is_named() {
         r#"echo '{"Username": "node", "Secret": "stale"}'"#,
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let (registry, registries) = node_with_helper(REFUSED, script, directory.path()).await;
+        let (registry, registries) = node_with_login(REFUSED, script, directory.path()).await;
         let error = registries
             .resolve(&image(&registry), None)
             .await
@@ -224,7 +224,7 @@ async fn a_credential_helper_that_gives_no_usable_login_is_named() {
 
     // The limit ends by itself, so the pull is still repeated.
     let directory = tempfile::tempdir().unwrap();
-    let (registry, registries) = node_with_helper(LIMITED, "exit 1", directory.path()).await;
+    let (registry, registries) = node_with_login(LIMITED, "exit 1", directory.path()).await;
     let error = registries
         .resolve(&image(&registry), None)
         .await
