@@ -195,7 +195,7 @@ fn the_project_name_is_the_stack_s_name() {
         ),
         (["", "", "dot", "key"], ["dot", "dot", "dot"]),
         (["", "shell", "dot", "key"], ["shell", "shell", "shell"]),
-        (["arg", "", "dot", "key"], ["arg", "arg", "arg"]),
+        (["arg", "", "arg", "key"], ["arg", "arg", "arg"]),
         (["arg", "shell", "", ""], ["arg", "shell", "shell"]),
     ] {
         let [argument, exported, dotenv, key] = given;
@@ -221,6 +221,22 @@ fn the_project_name_is_the_stack_s_name() {
         );
         assert_eq!(found, expected, "{given:?}");
     }
+}
+
+#[test]
+fn a_project_name_that_contradicts_the_stack_is_refused_only_where_it_is_used() {
+    let load = |path: &str| {
+        let mut fixture = Fixture::new(&web(&format!("volumes: ['{path}:/data']")))
+            .file(".env", "COMPOSE_PROJECT_NAME=shop");
+        fixture.stack = Some("staging".to_owned());
+        fixture.project().map(drop)
+    };
+
+    let error = load("/srv/${COMPOSE_PROJECT_NAME}")
+        .unwrap_err()
+        .to_string();
+    assert!(error.contains(r#"export it to keep "shop""#), "{error}");
+    load("/srv/data").unwrap();
 }
 
 #[test]

@@ -81,6 +81,8 @@ pub struct Name {
     pub stack: Option<String>,
     /// A warning that applies if the files use [`PROJECT_NAME`].
     pub warning: Option<String>,
+    /// An error that applies if they do.
+    pub conflict: Option<String>,
 }
 
 /// Chooses the stack's name, and sets [`PROJECT_NAME`].
@@ -101,6 +103,7 @@ pub fn name(
     loader.findings.is_name_implied = set.is_none() && written.is_none();
 
     let is_exported = value(&loader.around.variables, PROJECT_NAME).is_some();
+    let mut conflict = None;
     let (variable, warning) = match (&stack, set) {
         (Some(stack), Some(set)) if *stack != set && is_exported => {
             let warning = format!(
@@ -109,11 +112,12 @@ pub fn name(
             (set, Some(warning))
         }
         (Some(stack), Some(set)) if *stack != set => {
-            let warning = format!(
-                "{PROJECT_NAME} is the stack's name \"{stack}\", as in Compose; export it to get \"{set}\""
-            );
-            loader.from_dotenv.remove(PROJECT_NAME);
-            (stack.clone(), Some(warning))
+            // Either value may be in the path or the volume name of data that exists.
+            conflict = Some(format!(
+                "{PROJECT_NAME} is \"{set}\" in the env file, but the stack's name is \"{stack}\"; export it to keep \"{set}\", \
+                 or remove it from the env file to get \"{stack}\""
+            ));
+            (set, None)
         }
         (Some(stack), _) => (stack.clone(), None),
         (None, _) => {
@@ -125,7 +129,11 @@ pub fn name(
         }
     };
     selection.variables.insert(PROJECT_NAME.into(), variable);
-    Ok(Name { stack, warning })
+    Ok(Name {
+        stack,
+        warning,
+        conflict,
+    })
 }
 
 fn interpolated(
