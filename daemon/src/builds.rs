@@ -177,6 +177,10 @@ impl NodeImages {
 }
 
 impl BaseImages for NodeImages {
+    fn is_context(&self, name: &str) -> bool {
+        self.contexts.contains_key(&familiar(name))
+    }
+
     fn find<'a>(
         &'a self,
         name: &'a str,
