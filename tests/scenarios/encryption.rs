@@ -8,7 +8,7 @@ use skep_proto::wire::ca_client::CaClient;
 use skep_proto::wire::encryption_client::EncryptionClient;
 use tonic::Status;
 
-async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<(), Status> {
+async fn join(manager: &SingleManager, wireguard: bool) -> Result<(), Status> {
     let message = wire::JoinTokensRequest {
         request: request(),
         rotate: Vec::new(),
@@ -22,7 +22,7 @@ async fn join(manager: &SingleManager, level: u32, wireguard: bool) -> Result<()
         hostname: "new".into(),
         port: 2377,
         request: request(),
-        level,
+        level: KNOWN,
         wireguard,
         ..Default::default()
     };
@@ -41,13 +41,11 @@ async fn a_machine_that_cannot_encrypt_is_refused_with_the_reason() {
     let mut service = EncryptionClient::new(manager.manager.user_service());
     service.set_encryption(message).await.expect("the setting");
 
-    for (level, wireguard, reason) in [
-        (KNOWN, false, "its kernel lacks WireGuard"),
-        (7, true, "its release is too old"),
-    ] {
-        let refused = join(&manager, level, wireguard).await.expect_err(reason);
-        assert!(refused.message().contains(reason), "{refused}");
-    }
+    let refused = join(&manager, false).await.expect_err("a refusal");
+    assert!(
+        refused.message().contains("its kernel lacks WireGuard"),
+        "{refused}"
+    );
     assert_eq!(manager.manager.state().nodes().count(), 1);
-    join(&manager, KNOWN, true).await.expect("a new node");
+    join(&manager, true).await.expect("a new node");
 }

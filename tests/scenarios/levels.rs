@@ -60,7 +60,7 @@ async fn until_level_is_known(manager: &SingleManager) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lone_manager_raises_an_old_level_and_then_accepts_changes() {
-    let manager = SingleManager::found_at(1).await;
+    let manager = SingleManager::found_at(1).await.restart().await;
 
     until_level_is_known(&manager).await;
 

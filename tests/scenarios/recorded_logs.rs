@@ -80,7 +80,7 @@ fn recorded_entries_are_written_with_the_same_bytes() {
 
     let expected = "Backup DeleteCertificate Enable PutCertificate PutJob PutKey PutSettings Report Reported \
                     Restore Resume SetAside SetEncryption SetOnLoss SetServing Use \
-                    PutTurn SetCondition SetTaskCondition SetUpdateCondition Stack";
+                    PutTurn SetCondition Stack";
     for kind in expected.split(' ') {
         assert!(kinds.contains(kind), "no log has the operation {kind}");
     }

@@ -203,6 +203,7 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
         hostname: "one".into(),
         address: Some(vec![192, 0, 2, 9]),
         port: 2377,
+        level: skep_proto::level::KNOWN,
         request: request(),
         ..Default::default()
     };

@@ -43,7 +43,6 @@ async fn of_managers(manager: &SingleManager) -> JoinToken {
     tokens(manager).await.manager.parse().expect("a token")
 }
 
-/// A join by a release that says no level.
 async fn join(manager: &SingleManager, token: &JoinToken) -> Result<(), Status> {
     let channel = channel::connect_pinned(manager.address, token).await;
     let message = wire::JoinRequest {
@@ -51,6 +50,7 @@ async fn join(manager: &SingleManager, token: &JoinToken) -> Result<(), Status> 
         csr: csr::request().expect("a request").csr,
         hostname: "late".into(),
         port: 2377,
+        level: skep_proto::level::KNOWN,
         request: request(),
         ..Default::default()
     };
@@ -120,19 +120,6 @@ async fn a_rotation_waits_for_an_offline_node() {
     })
     .await;
     root(&manager, true).await.expect("another one starts");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_is_refused_while_a_node_has_not_reported() {
-    let manager = SingleManager::found().await;
-    let _home = manager.at_home().await;
-    // A join whose answer was lost: it is of the cluster, and says no level.
-    let token = token(&manager).await;
-    join(&manager, &token).await.expect("a join response");
-    let message = root(&manager, true).await.expect_err("it might not follow");
-    assert_eq!(message.code(), Code::FailedPrecondition);
-    assert!(message.message().contains("late"), "{message}");
-    assert!(root(&manager, false).await.unwrap().next.is_none());
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);

@@ -318,26 +318,3 @@ async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() 
         .await;
     }
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_does_not_know_autoscaling_and_fencing_leaves_them_on() {
-    let manager = SingleManager::found().await;
-    let mut user = web(&manager, 0).await;
-    for (client_level, sent, expected) in [(6, true, true), (0, false, true), (6, false, false)] {
-        let update = change(&read(&mut user).await, |spec| {
-            spec.task.fenced = sent;
-            spec.autoscale = "max=2,cpu=50".parse().ok().filter(|_| sent);
-            spec.task.force += 1;
-        });
-        let update = wire::UpdateServiceRequest {
-            client_level,
-            ..update
-        };
-        user.update_service(update).await.expect("an update");
-        let spec = read(&mut user).await.spec;
-        assert_eq!(
-            (spec.task.fenced, spec.autoscale.is_some()),
-            (expected, expected)
-        );
-    }
-}

@@ -61,6 +61,7 @@ impl FakeWorker {
             hostname: hostname.into(),
             address: None,
             port: 2377,
+            level: level::KNOWN,
             request: super::request(),
             ..Default::default()
         };

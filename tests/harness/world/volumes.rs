@@ -430,9 +430,13 @@ impl World {
         if !is_confirmed || !self.reaches(number, node) {
             return failure(ErrorKind::Other, "the node cannot be reached");
         }
-        // Without disks there is nothing to inspect, but a task may wait until an outdated copy is renamed.
+        // Without disks there is nothing to inspect, but a task may wait until an outdated copy is renamed. A node has one
+        // call at a time, so an inspection has to end, as the real one does at its timeout.
         if self.disks.is_none() && matches!(request, VolumeRequest::SetAside { .. }) {
             return Some(Ok(Output::SetAside(true)));
+        }
+        if self.disks.is_none() && self.stops.is_some() {
+            return failure(ErrorKind::Other, "this world has no disks");
         }
 
         let (time, _) = self.time(number);
