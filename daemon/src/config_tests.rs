@@ -167,7 +167,7 @@ fn the_tcp_listener_is_off_unless_it_has_an_address() {
     assert_eq!(set.engine_api_addr.unwrap().port(), 2376);
     assert_eq!(set.engine_api_name, ["m.lan", "::1"]);
     let error = read("engine-api-names = ['m.lan:2376']").unwrap_err();
-    assert!(error.to_string().contains("without a port"), "{error}");
+    assert!(format!("{error:#}").contains("without a port"), "{error:#}");
 }
 
 #[test]

@@ -36,7 +36,6 @@ async fn a_machine_that_cannot_encrypt_is_refused_with_the_reason() {
     let message = wire::SetEncryptionRequest {
         request: request(),
         enabled: true,
-        ..Default::default()
     };
     let mut service = EncryptionClient::new(manager.manager.user_service());
     service.set_encryption(message).await.expect("the setting");

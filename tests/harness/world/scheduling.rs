@@ -127,14 +127,15 @@ pub(crate) fn broken_rule(
         .filter(|it| it.removed.is_none())
         .find_map(|owner| {
             let rules = owner.spec.options().placement.affinity.iter();
-            rules.filter(|it| !it.preferred).cloned().find(|rule| {
+            let found = rules.filter(|it| !it.preferred).find(|rule| {
                 if owner.id == task.service {
                     rule.by.as_ref().is_some_and(|it| it.of(node).is_none())
                         || is_there(rule, &rule.service) == rule.away
                 } else {
                     rule.away && rule.service == *name && is_there(rule, &owner.spec.name)
                 }
-            })
+            });
+            found.cloned()
         })
 }
 

@@ -165,16 +165,11 @@ impl Project {
             return Ok((project, None));
         }
 
-        let first = files.first().map(|file| file.path.to_string_lossy());
-        let whole = SourceLocation::whole(&first.unwrap_or_default());
         let name = select::name(&mut loader, request, &files, &mut selection)?;
         let root = loader.merge(files, &selection.directory, &selection.variables)?;
         let mut warnings = loader.warnings();
         if loader.findings.used.contains(PROJECT_NAME) {
-            if let Some(conflict) = name.conflict {
-                return Err(ComposeError::new(&whole, conflict));
-            }
-            warnings.extend(name.warning);
+            warnings.extend(name.if_used?);
         }
 
         let secrets = root.get("secrets").cloned();

@@ -79,10 +79,8 @@ pub fn profiles(request: &Request, variables: &BTreeMap<String, String>) -> BTre
 pub struct Name {
     /// `None` if nothing names it. A directory's name is no default: a deploy from the wrong one would create a second stack.
     pub stack: Option<String>,
-    /// A warning that applies if the files use [`PROJECT_NAME`].
-    pub warning: Option<String>,
-    /// An error that applies if they do.
-    pub conflict: Option<String>,
+    /// The warning or the error that applies if the files use [`PROJECT_NAME`].
+    pub if_used: Result<Option<String>, ComposeError>,
 }
 
 /// Chooses the stack's name, and sets [`PROJECT_NAME`].
@@ -103,37 +101,34 @@ pub fn name(
     loader.findings.is_name_implied = set.is_none() && written.is_none();
 
     let is_exported = value(&loader.around.variables, PROJECT_NAME).is_some();
-    let mut conflict = None;
-    let (variable, warning) = match (&stack, set) {
+    let (variable, if_used) = match (&stack, set) {
         (Some(stack), Some(set)) if *stack != set && is_exported => {
             let warning = format!(
                 "{PROJECT_NAME} is \"{set}\" from your environment, as in docker stack; unset it to get the stack's name"
             );
-            (set, Some(warning))
+            (set, Ok(Some(warning)))
         }
         (Some(stack), Some(set)) if *stack != set => {
             // Either value may be in the path or the volume name of data that exists.
-            conflict = Some(format!(
+            let conflict = format!(
                 "{PROJECT_NAME} is \"{set}\" in the env file, but the stack's name is \"{stack}\"; export it to keep \"{set}\", \
                  or remove it from the env file to get \"{stack}\""
-            ));
-            (set, None)
+            );
+            let first = files.first().map(|file| file.path.to_string_lossy());
+            let at = SourceLocation::whole(&first.unwrap_or_default());
+            (set, Err(ComposeError::new(&at, conflict)))
         }
-        (Some(stack), _) => (stack.clone(), None),
+        (Some(stack), _) => (stack.clone(), Ok(None)),
         (None, _) => {
             let shown = directory_name(&selection.directory);
             let warning = format!(
                 "{PROJECT_NAME} is shown as \"{shown}\", the directory's name; a deploy uses the stack's name"
             );
-            (shown, Some(warning))
+            (shown, Ok(Some(warning)))
         }
     };
     selection.variables.insert(PROJECT_NAME.into(), variable);
-    Ok(Name {
-        stack,
-        warning,
-        conflict,
-    })
+    Ok(Name { stack, if_used })
 }
 
 fn interpolated(
