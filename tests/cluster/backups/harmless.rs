@@ -18,7 +18,8 @@ fn limit_memory(site: &Site) -> bool {
 #[ignore = "slow tier"]
 fn restic_gives_way_to_a_service_that_fills_the_node() {
     let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
-    site.configure("");
+    // The backup then takes a minute, so the service grows while it runs.
+    site.configure("--limit-io 3m");
     if !limit_memory(&site) {
         return;
     }
@@ -32,13 +33,31 @@ fn restic_gives_way_to_a_service_that_fills_the_node() {
     let fill = format!("head -c 200M /dev/urandom >{VOLUMES}/rows/_data/table; sync -f {VOLUMES}");
     site.cluster.shell(ON, &fill);
 
-    for (mebibytes, reason) in [(755, "was killed"), (820, "not enough memory for restic")] {
-        let grow = format!("fallocate -l {mebibytes}M /heap/cache");
-        site.exec(ON, "db", &grow);
-        site.fails("backup now db", reason);
-        assert_eq!(site.task("db")["id"], task["id"]);
-    }
+    let grow = |mebibytes: u32| {
+        site.exec(ON, "db", &format!("fallocate -l {mebibytes}M /heap/cache"));
+    };
+    std::thread::scope(|scope| {
+        let backup = scope.spawn(|| site.fails("backup now db", "was killed"));
+        site.cluster.until("restic uploads the volume", || {
+            let size = format!("du -sm {} 2>/dev/null | cut -f 1", site.repository);
+            let mebibytes = site.cluster.shell(ON, &size).trim().parse();
+            mebibytes.is_ok_and(|mebibytes: u32| mebibytes >= 16)
+        });
+
+        // The last size leaves enough for the service alone.
+        for mebibytes in (700..=830).step_by(10) {
+            if !backup.is_finished() {
+                grow(mebibytes);
+            }
+        }
+    });
+    assert_eq!(site.task("db")["id"], task["id"]);
+
+    grow(820);
+    site.fails("backup now db", "not enough memory for restic");
+    assert_eq!(site.task("db")["id"], task["id"]);
 
     site.exec(ON, "db", "rm /heap/cache");
+    site.ok("backup config --limit-io 100m");
     site.back_up("db");
 }
