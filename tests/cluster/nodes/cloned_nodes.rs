@@ -114,7 +114,11 @@ fn a_cloned_node_is_refused_without_harm() {
     for origin in ["node-4", "node-3"] {
         let stops_before = stops(&cluster);
         clone(&cluster, origin, "node-5");
+        // The node still counts as ready, so only a new session shows that it is back before its copy starts.
+        let sessions = || cluster.logged(origin, "session opened manager");
+        let sessions_before = sessions();
         cluster.start(origin);
+        cluster.until("the original is back", || sessions() > sessions_before);
         cluster.until("all are ready", || cluster.ready() == 4);
         cluster.start("node-5");
         cluster.until("the copy is refused", || {
