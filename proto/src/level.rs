@@ -9,3 +9,61 @@ pub const MINIMUM: u32 = 9;
 pub const MINIMUM_VERSION: &str = "0.4.0";
 /// The level that this release supports.
 pub const KNOWN: u32 = 10;
+
+/// What the previous release cannot store or do. Each needs a cluster at level 10.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Feature {
+    /// The node of a slot's data is recorded for every kind of mount.
+    SlotData,
+    /// A cluster that was rebuilt from backups only reads their repository.
+    BackupTakeover,
+    /// The leader carries out the release of a stack.
+    Releases,
+    /// A failed update rolls back, and a rollback changes only the tasks.
+    Rollbacks,
+    /// A job records what it belongs to.
+    JobOwners,
+    /// The cluster's state is backed up under a key that only managers have.
+    StateKey,
+    /// A restore suspends tokens.
+    SuspendedTokens,
+    /// The host's firewall applies to published ports and routes.
+    HostFirewall,
+}
+
+impl Feature {
+    /// Whether a cluster or a node at `level` has this feature.
+    pub const fn is_at(self, level: u32) -> bool {
+        level >= 10
+    }
+
+    /// Checks that a cluster at `level` has this feature.
+    ///
+    /// # Errors
+    /// Fails while a manager runs the previous release.
+    pub fn check(self, level: u32) -> Result<(), UpgradeNeeded> {
+        if self.is_at(level) {
+            Ok(())
+        } else {
+            Err(UpgradeNeeded(self))
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::SlotData => "recording the data of bind mounts and anonymous volumes",
+            Self::BackupTakeover => "taking over a backup repository",
+            Self::Releases => "deploying a stack",
+            Self::Rollbacks => "this rollback",
+            Self::JobOwners => "this job",
+            Self::StateKey => "a separate key for the cluster's state",
+            Self::SuspendedTokens => "readmitting a token",
+            Self::HostFirewall => "applying the host's firewall",
+        }
+    }
+}
+
+/// A request needs a [`Feature`] that the cluster does not have yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{} needs skep 0.5.0 on all managers; run `skep swarm upgrade`", .0.name())]
+pub struct UpgradeNeeded(pub Feature);

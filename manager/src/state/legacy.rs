@@ -5,6 +5,7 @@
 
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::node::Node;
 
 use super::State;
@@ -14,6 +15,11 @@ use super::State;
 pub(super) struct Rules(u32);
 
 impl State {
+    /// Whether the cluster's level allows `feature`.
+    pub fn has(&self, feature: Feature) -> bool {
+        feature.is_at(self.rules().0)
+    }
+
     /// Returns the rules for the next change. Without a cluster, none holds.
     pub(super) fn rules(&self) -> Rules {
         self.cluster()
