@@ -20,6 +20,7 @@ use skep_proto::wire::node_tasks_server::NodeTasksServer;
 use skep_proto::wire::node_volumes_server::NodeVolumesServer;
 use skep_proto::wire::streams_server::StreamsServer;
 use skep_proto::wire::volume_transfer_server::VolumeTransferServer;
+use skep_proto::wire::witness_server::WitnessServer;
 use skep_worker::standalone::Standalone;
 use skep_worker::streams::StreamServer;
 use skep_worker::{Backups, Worker};
@@ -59,6 +60,7 @@ pub fn node_routes(
     let volumes = VolumeTransferServer::new(worker.volume_transfer());
     let incoming = IncomingVolumesServer::new(worker.volume_transfer());
     let copies = NodeVolumesServer::new(worker.volume_transfer());
+    let witness = WitnessServer::new(worker.witness());
     let pulls = NodeImagesServer::new(worker.image_pulls());
     let backups = NodeBackupsServer::new(worker.backup_service(backups.clone()))
         .max_decoding_message_size(skep_proto::backup::MAX_STATE_BYTES);
@@ -67,6 +69,7 @@ pub fn node_routes(
             let routes =
                 Routes::new(manager.for_nodes(blobs)).add_service(manager.for_nodes(volumes));
             let routes = routes.add_service(manager.for_nodes(incoming));
+            let routes = routes.add_service(manager.for_nodes(witness));
             let routes = routes.add_service(manager.for_managers(copies));
             let routes = routes.add_service(manager.for_managers(pulls));
             let routes = routes.add_service(manager.for_managers(backups));
@@ -78,6 +81,7 @@ pub fn node_routes(
         None => Routes::new(InterceptedService::new(blobs, nodes_only))
             .add_service(InterceptedService::new(volumes, nodes_only))
             .add_service(InterceptedService::new(incoming, nodes_only))
+            .add_service(InterceptedService::new(witness, nodes_only))
             .add_service(InterceptedService::new(copies, nodes_only))
             .add_service(InterceptedService::new(pulls, nodes_only))
             .add_service(InterceptedService::new(backups, managers_only))

@@ -5,12 +5,10 @@
 mod exit;
 mod explain;
 mod follow;
-mod image_volumes;
 #[cfg(test)]
 mod tests;
 
 pub use exit::{RolloutResult, held, worst};
 pub use explain::explain;
 pub use follow::{OnSnapshot, SlotProgress, Snapshot, follow, result_of_error};
-pub use image_volumes::ImageVolumeCheck;
 pub use skep_proto::rollout::Until;

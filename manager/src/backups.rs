@@ -85,6 +85,9 @@ pub(crate) fn decide(
     decisions: &mut Decisions,
 ) {
     restores::decide(state, observed, decisions);
+    if state.backups_are_read_only() {
+        return;
+    }
     let saves = runs::decide(state, observed, may_scan, decisions);
     proof::decide(state, observed, decisions);
 

@@ -1,7 +1,7 @@
 //! Assignments from managers to workers, and the reports of workers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::Ipv4Net;
@@ -72,6 +72,41 @@ pub struct AssignedTask {
     pub files: Vec<AssignedFile>,
     /// The values for its templates; `None` if it has no templates.
     pub surroundings: Option<Arc<TemplateInputs>>,
+    /// Set while the managers record what it writes to.
+    pub data: Option<SlotData>,
+}
+
+/// What a task's node has to know about the data of its slot.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct SlotData {
+    /// An anonymous volume that the task writes to outlives it.
+    pub keeps_anonymous: bool,
+    /// The names of the slot's anonymous volumes on this node, by their targets.
+    pub volumes: BTreeMap<String, String>,
+    /// It is the only writer of a share, and so runs under a lease.
+    pub needs_lease: bool,
+    /// The other nodes. They prolong that lease while at least half of all nodes have no leader.
+    pub witnesses: Vec<SocketAddr>,
+}
+
+/// What a task has done to its mounts.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TaskData {
+    /// Its writable mounts on the node.
+    pub mounts: Vec<MountData>,
+    /// Its container is killed unless its lease is renewed.
+    pub is_leased: bool,
+}
+
+/// One writable mount of a task.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MountData {
+    /// The name of a volume, or the path of a bind mount.
+    pub source: String,
+    /// Set for an anonymous volume.
+    pub target: Option<String>,
+    /// Nothing in it has changed since the task's container was created.
+    pub is_unwritten: bool,
 }
 
 /// The revision of a secret or config that a task receives.
@@ -91,6 +126,12 @@ impl AssignedTask {
     /// The container's name: SERVICE.SLOT.TASKID.
     pub fn container_name(&self) -> String {
         format!("{}.{}.{}", self.service_name, self.slot, self.id)
+    }
+
+    /// Returns the nodes that can prolong its lease, if it needs one as the only writer of a share.
+    pub fn witnesses(&self) -> Option<&[SocketAddr]> {
+        let data = self.data.as_ref().filter(|data| data.needs_lease)?;
+        Some(&data.witnesses)
     }
 }
 
@@ -124,4 +165,6 @@ pub struct Report {
     pub volumes: Option<Vec<String>>,
     /// The state of this node's network stack, if changed.
     pub network: Option<NetworkHealth>,
+    /// The tasks whose use of their mounts has changed. Managers commit this before the statuses.
+    pub data: Vec<(TaskId, TaskData)>,
 }

@@ -27,6 +27,11 @@ pub fn is_bind(source: &str) -> bool {
     source.starts_with('/')
 }
 
+/// Whether a source has the form of an anonymous volume's name: 64 hexadecimal digits, as in Docker.
+pub fn is_generated(source: &str) -> bool {
+    source.len() == 64 && source.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Returns what a restore calls the copy of a source that it replaces. No prune removes a volume with such a name.
 pub fn former_name(source: &str, number: u64) -> String {
     // The rest of the 255 bytes of a volume's name is for the suffix.

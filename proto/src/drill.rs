@@ -25,8 +25,6 @@ pub const MAX_REPORT_BYTES: usize = 32 << 10;
 pub const LABEL: &str = "drill";
 /// Label of a service: the minimum number of its tasks that must keep running, 1 by default.
 pub const MINIMUM: &str = "drill.minimum";
-/// Label of a service: with the value `true`, its tasks may come back on an empty volume.
-pub const ALLOW_EMPTY_VOLUMES: &str = "drill.allow-empty-volumes";
 
 /// The name of the drill that shuts a node down cleanly and starts it again. See [`DrillKind::is_reboot`].
 pub const REBOOT: &str = "reboot";

@@ -77,8 +77,7 @@ pub const ON_VOLUME_LOSS: ServiceOption = ServiceOption {
     is_list: false,
     heading: "Placement",
     group: Group::General,
-    help: "When the node with a task's local volume is lost or drained, wait for it or start elsewhere with an empty \
-           volume",
+    help: "When the node with a task's data is lost or drained, wait for it [default] or start elsewhere without the data",
 };
 
 /// All options.
@@ -99,14 +98,16 @@ pub const ALL: &[ServiceOption] = &[
     job::OVERLAP,
     job::DEADLINE,
     job::MAX_RUN_TIME,
-    // The check of the others depends on it.
+    // The check of the others depends on these two.
     backup::BINDS,
+    backup::EXCLUDE,
     BACKUP,
     backup::TIME_ZONE,
     BACKUP_KEEP,
     backup::MAX_PAUSE,
     backup::DUMP,
     backup::LOAD,
+    backup::DUMP_MOUNTS,
     backup::LOAD_TOLERANCE,
     backup::DRILL,
     backup::DRILL_COMMAND,
@@ -148,6 +149,9 @@ impl ServiceOption {
         let Some(value) = self.value(&spec.labels) else {
             return Ok(());
         };
+        if self.label == BACKUP.label && value == AUTO {
+            return Ok(());
+        }
         self.check(value)?;
         if self.group == Group::Backup {
             return backup::check(spec, self);
@@ -174,7 +178,7 @@ impl ServiceOption {
         } else if is(VOLUME_WRITERS) && !writes_volume && !writes_path {
             "it applies only to a service that writes to a named volume or a bind mount"
         } else if is(VOLUME_WRITERS) && !writes_volume && value == "one" {
-            "one applies only to named volumes; for a bind mount, use the update order stop-first"
+            "one applies only to named volumes; a bind mount with one writer keeps one without it"
         } else if is(routing::MIN_REQUESTS) && !has(routing::MAX_ERROR_RATE.label) {
             "it applies only with a maximum error rate"
         } else if spec.mode.is_global() && is(job::OVERLAP) && value == "allow" {
@@ -192,12 +196,12 @@ impl ServiceOption {
     }
 }
 
-/// What happens to a task when the node with its local volume is lost or drained.
+/// What happens to a task when the node with its data is lost or drained.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum VolumeLoss {
     /// It waits for that node.
     Wait,
-    /// It starts on another node with an empty volume.
+    /// It starts on another node without its data. Its anonymous volumes end with it.
     Empty,
 }
 

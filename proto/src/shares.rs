@@ -93,6 +93,11 @@ fn locate<'a>(labels: &'a BTreeMap<String, String>, directory: &Path) -> Option<
     })
 }
 
+/// Whether a directory is on a share of the node with these engine labels.
+pub fn contains(labels: &BTreeMap<String, String>, directory: &str) -> bool {
+    is_same(labels, labels, directory)
+}
+
 /// Whether a path is the same directory of the same share on the two nodes with these engine labels.
 pub fn is_same(
     one: &BTreeMap<String, String>,

@@ -42,6 +42,8 @@ pub struct TaskCondition {
     pub listened_at: Option<ClusterTime>,
     /// Connections have waited to be served since its first seconds.
     pub is_stuck: bool,
+    /// As the only writer of a share, it runs under a lease.
+    pub is_leased: bool,
 }
 
 /// A task as stored in the cluster state.

@@ -5,4 +5,5 @@ mod faults;
 mod harmless;
 mod proofs;
 mod site;
+mod whole;
 mod workflow;

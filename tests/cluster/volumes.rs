@@ -1,6 +1,7 @@
 //! Volumes: their life cycle, moves, plugins and failover.
 
 pub mod failover;
+pub mod kinds;
 pub mod lifecycle;
 pub mod moves;
 pub mod ownership;

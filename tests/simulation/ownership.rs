@@ -1,6 +1,7 @@
 //! Volume ownership, one rule at a time. `volumes_keep_their_writes` in the main simulation combines them with all else.
 
 mod directories;
+mod kinds;
 mod losses;
 mod plugins;
 mod restores;
@@ -187,22 +188,16 @@ fn database(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Ben
 fn the_first_setting_that_applies_decides_whether_a_task_waits() {
     type Edit = fn(&mut ServiceSpec);
     let lost_after: Edit = |it| it.lost_after = Some(Duration::from_secs(5));
-    let drill: Edit = |it| {
-        drop(
-            it.labels
-                .insert("drill.allow-empty-volumes".into(), "true".into()),
-        )
-    };
     let reader: Edit = |it| it.task.container.mounts[0].read_only = true;
     let (wait, empty): (Edit, Edit) = (|it| policy("wait")(it), |it| policy("empty")(it));
     let cases: [(u32, &[Edit], Option<VolumeLoss>, bool); 10] = [
         (1, &[], None, true),
         (1, &[reader], None, true),
-        (2, &[], None, false),
+        (2, &[], None, true),
         (2, &[], Some(VolumeLoss::Wait), true),
         (1, &[], Some(VolumeLoss::Empty), false),
-        (1, &[lost_after], Some(VolumeLoss::Wait), false),
-        (1, &[drill], None, false),
+        (1, &[lost_after], None, true),
+        (2, &[reader], None, false),
         (1, &[sticky, lost_after], Some(VolumeLoss::Empty), true),
         (1, &[sticky, empty], None, false),
         (2, &[wait, lost_after], Some(VolumeLoss::Empty), true),

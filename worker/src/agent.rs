@@ -36,6 +36,7 @@ pub(crate) mod session;
 pub(crate) mod shutdown;
 pub mod step;
 pub(crate) mod task;
+pub(crate) mod witnesses;
 pub(crate) mod writers;
 
 /// Why an assignment is rejected.
@@ -361,6 +362,7 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         state.drivers.insert(id, sender);
         let driver = Driver {
             port_check: task::ports::PortCheck::default(),
+            writes: task::data::Writes::default(),
             id,
             tools: Arc::clone(&self.tools),
             wanted: receiver,
@@ -493,6 +495,7 @@ async fn forget<E, K>(
     state.drivers.insert(id, sender);
     Some(Driver {
         port_check: task::ports::PortCheck::default(),
+        writes: task::data::Writes::default(),
         id,
         tools: Arc::clone(tools),
         wanted: receiver,

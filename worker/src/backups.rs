@@ -193,24 +193,20 @@ impl Backups {
             return Ok(response);
         }
 
+        let max_pause = Duration::from_millis(request.max_pause_ms);
         match request.dump {
-            Some(command) => dump::save(self, &repository, entry, command).await,
-            None => {
-                self.save_files(
-                    &repository,
-                    entry,
-                    Duration::from_millis(request.max_pause_ms),
-                )
-                .await
-            }
+            Some(command) => dump::save(self, &repository, entry, command, max_pause).await,
+            None => self.save_files(&repository, entry, max_pause, None).await,
         }
     }
 
+    /// Saves the sources of `entry`. Beside a dump, only those that it does not cover.
     async fn save_files(
         &self,
         repository: &Repository<'_>,
         mut entry: wire::BackupEntry,
         max_pause: Duration,
+        dump: Option<&dump::Staged>,
     ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let activity = repository.activity.clone();
         activity.enter("updating the staging copy");
@@ -220,7 +216,8 @@ impl Backups {
         let captured = async {
             let mut staging = self.0.staging.clone().lock_owned().await;
             blocking(move || {
-                let names = Vec::from_iter(entry.sources.keys().cloned());
+                let mut names = Vec::from_iter(entry.sources.keys().cloned());
+                names.retain(|name| !entry.dump || entry.files.contains(name));
                 backups.check_current(&names)?;
                 for name in &names {
                     origin::mark(&backups.path_of(name)?, entry.time_ms);
@@ -248,17 +245,21 @@ impl Backups {
         };
 
         repository.activity.enter("uploading");
-        let mut response = repository.save(&entry, &directories).await?;
+        let mut response = repository.save(&entry, &directories, dump).await?;
         response.saved.get_or_insert_default().pause_ms = millis(pause);
         Ok(response)
     }
 
-    /// Returns the path at which containers mount a source. Blocks.
+    /// Returns where the node has the files of a source. Blocks.
     fn path_of(&self, source: &str) -> Result<PathBuf, BackupError> {
         if backup::is_bind(source) {
             return Ok(source.into());
         }
-        Ok(self.0.volumes.content_to_save(source)?)
+        let volumes = &self.0.volumes;
+        match volumes.bound_directory(source, &Default::default()) {
+            Some(directory) => Ok(directory),
+            None => Ok(volumes.content_to_save(source)?),
+        }
     }
 
     /// Fails if a volume has been moved away or is outdated, so that old data never becomes the newest backup.

@@ -31,6 +31,7 @@ use crate::agent::db::{Db, DbError};
 use crate::agent::drill::{self, Drills, FaultInjectors, RestartFn};
 use crate::agent::session::Session;
 use crate::agent::session::address::OwnAddress;
+use crate::agent::witnesses;
 use crate::cluster::dial::{CurrentRoots, Dial};
 use crate::cluster::images::ClusterImages;
 use crate::cluster::info::ClusterInfo;
@@ -309,6 +310,11 @@ impl Worker {
         self.transfer.clone()
     }
 
+    /// Returns the service that says whether this node has a leader, to be served with the node's other services.
+    pub fn witness(&self) -> impl wire::witness_server::Witness + Clone + use<> {
+        witnesses::WitnessService(self.connected.clone())
+    }
+
     /// Returns this node's containers, for inspection.
     pub fn containers(&self) -> table::Containers {
         self.streams.containers().clone()
@@ -387,9 +393,11 @@ fn spawn_session(
     session: Session<Containers, LinuxKernel>,
     disk_maintenance: BoxFuture<'static, ()>,
 ) -> JoinHandle<()> {
+    let witnesses = witnesses::run(session.agent.clone(), session.dial.clone());
     tokio::spawn(async move {
         tokio::select! {
             () = session.run() => {}
+            () = witnesses => {}
             () = disk_maintenance => {}
         }
     })

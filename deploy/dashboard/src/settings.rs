@@ -30,7 +30,9 @@ pub(crate) fn mounts(spec: &ServiceSpec) -> Vec<views::Mount> {
         target: mount.target.clone(),
         source: source(mount),
         read_only: mount.read_only,
-        in_backups: spec.backs_up(mount),
+        in_backups: mount.can_be_backed_up()
+            && (mount.is_anonymous() || spec.backed_up_mounts().any(|saved| saved == mount))
+            && !spec.options().backup.excludes(&mount.target),
     });
     rows.collect()
 }

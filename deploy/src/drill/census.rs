@@ -10,7 +10,7 @@ use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
+use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
@@ -49,7 +49,6 @@ struct Host {
     /// It takes new tasks.
     active: bool,
     volumes: BTreeSet<String>,
-    engine_labels: BTreeMap<String, String>,
 }
 
 /// The running tasks of a service.
@@ -71,7 +70,6 @@ impl Census {
                 votes: *votes,
                 active: node.spec.availability == Availability::Active,
                 volumes: node.description.volumes.iter().cloned().collect(),
-                engine_labels: node.description.labels.clone(),
             };
             (node.id, host)
         });
@@ -156,24 +154,6 @@ impl Census {
             }
         }
         self
-    }
-
-    /// Adds the paths at which the containers of `service` have an anonymous volume that its spec does not name: the
-    /// `VOLUME` paths of its image.
-    pub fn add_anonymous_volumes(&mut self, service: ServiceId, targets: Vec<String>) {
-        let Some(service) = self.services.get_mut(&service) else {
-            return;
-        };
-        let mounts = &mut Arc::make_mut(&mut service.spec).task.container.mounts;
-        for target in targets {
-            if mounts.iter().all(|it| it.target != target) {
-                mounts.push(Mount {
-                    source: MountSource::Volume(VolumeUse::default()),
-                    target,
-                    read_only: false,
-                });
-            }
-        }
     }
 
     /// Describes the tasks that ran on `node` and have been given up by `now`.

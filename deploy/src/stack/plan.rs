@@ -411,6 +411,7 @@ impl Plan {
         }
         spec.lost_after = spec.lost_after.filter(|time| !time.is_zero());
         spec.keep_autoscaled_count(present.map(|there| &*there.spec));
+        spec.keep_backups(present.map(|there| &*there.spec));
         Some(self.as_migration(spec, present.map(|there| &*there.spec)))
     }
 

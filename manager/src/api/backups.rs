@@ -67,7 +67,7 @@ impl Backups for Control {
     ) -> RpcResult<wire::RepositoryCheck> {
         let message = request.into_inner();
         let start = |state: &State| {
-            calls::settings(state)?;
+            check_writable(state)?;
             if !message.cancel {
                 return Ok(vec![check::request(state, message.all)]);
             }
@@ -96,15 +96,15 @@ impl Backups for Control {
         request: Request<wire::StartBackupRequest>,
     ) -> RpcResult<wire::StartBackupResponse> {
         let (state, message) = (self.read().await?, request.into_inner());
-        calls::settings(&state)?;
+        check_writable(&state)?;
         let (mut name, mut warnings) = (CLUSTER.to_owned(), Vec::new());
         if message.service != CLUSTER {
             let service = resolve::service(&state, &message.service)?;
             name.clone_from(&service.spec.name);
-            if service.spec.backed_up_mounts().next().is_none() {
+            if !sources::may_have_data(&state, &service) {
                 return Err(Status::failed_precondition(format!(
-                    "cannot back up {name}: it writes to no named local volume; to back up a bind mount, list it with: \
-                     skep service update --backup-bind PATH {name}"
+                    "cannot back up {name}: {}",
+                    sources::NO_DATA
                 )));
             }
             warnings = sources::warnings(&state, &service);
@@ -219,6 +219,7 @@ impl Backups for Control {
         request: Request<wire::RemoveBackupsRequest>,
     ) -> RpcResult<wire::RemoveBackupsResponse> {
         let (state, mut session, listing) = self.read_repository().await?;
+        check_writable(&state)?;
         if calls::settings(&state)?.is_append_only {
             return Err(Status::failed_precondition(
                 "the repository is append-only; remove backups with restic, from a machine that may",
@@ -359,6 +360,17 @@ impl Backups for Control {
             .await?;
         Ok(Response::new(wire::CancelRestoreResponse::default()))
     }
+}
+
+/// Fails unless the cluster has a repository, and may change it.
+fn check_writable(state: &State) -> Result<(), Status> {
+    if calls::settings(state)?.is_read_only {
+        return Err(Status::failed_precondition(
+            "this cluster was rebuilt from a backup, and only reads the repository; if the original cluster is gone for good, \
+             run: skep backup config --take-over",
+        ));
+    }
+    Ok(())
 }
 
 fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {

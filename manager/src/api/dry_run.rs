@@ -165,6 +165,7 @@ fn service(draft: &State, mut spec: ServiceSpec) -> Result<Service, Refusal> {
     if let Some(old) = old {
         rollout::same_kind(old, &spec).map_err(|status| Refusal("--mode", status))?;
     }
+    services::check_end_of_backups(&mut spec, before)?;
     files::pin(draft, &mut spec, before)?;
     files::take_newest(draft, &mut spec, None);
     services::check_reserved_ports(draft, &spec, before)

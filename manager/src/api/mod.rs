@@ -17,6 +17,7 @@ mod files_rpc;
 mod history;
 mod image_copies;
 mod images;
+mod labels;
 mod maintenance;
 mod monitoring;
 mod networks;

@@ -148,6 +148,7 @@ impl Control {
                 same_kind(old, &spec)?;
                 let mut spec = spec.clone();
                 spec.keep_autoscaled_count(Some(&old.spec));
+                super::services::check_end_of_backups(&mut spec, Some(&old.spec))?;
                 files::pin(state, &mut spec, Some(&old.spec))?;
                 if how.newest_files {
                     files::take_newest(state, &mut spec, None);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
-use skep_proto::spec::{PortSpec, Protocol, ServiceSpec};
+use skep_proto::spec::{PortSpec, Protocol, STACK_LABEL, ServiceSpec};
 use skep_proto::wire::{self, WireId};
 use skep_proto::{option, validate};
 use tonic::Status;
@@ -37,6 +37,7 @@ impl Control {
         Access::current(&state)?.check_spec(&spec, None)?;
         files::pin(&state, &mut spec, None)?;
         spec.keep_autoscaled_count(None);
+        spec.take_end_of_backups();
         checked(&state, &spec)?;
         let resolution = self.resolve_image(&state, &mut spec, &image).await?;
         let warning = resolution.warning();
@@ -166,6 +167,22 @@ pub(super) fn validate_spec(
     for (option, _) in option::changed(&spec.labels, old.map(|old| &*old.labels)) {
         option.check_in(spec).map_err(|why| refused(option, why))?;
     }
+    if let Some(why) = super::labels::without_effect(spec, old) {
+        return Err(Status::invalid_argument(format!(
+            "service {:?}: {why}",
+            spec.name
+        )));
+    }
+    if old.is_none() {
+        let new = new_service(
+            ServiceId::new(u128::MAX),
+            Arc::new(spec.clone()),
+            Logins::default(),
+            Author::default(),
+        );
+        crate::plan::volumes::check_new(state, &new)
+            .map_err(|conflict| Status::failed_precondition(conflict.to_string()))?;
+    }
     check_affinity(state, spec, old).map_err(|why| refused(&option::AFFINITY, why))?;
     check_lost_after(state, spec)?;
     check_reserved_ports(state, spec, old)?;
@@ -173,6 +190,27 @@ pub(super) fn validate_spec(
         .map_err(|error| errors::invalid(&error))?;
     crate::routes::check_service(state, spec, old).map_err(Status::failed_precondition)?;
     super::networks::check_service(state, spec)
+}
+
+/// Removes the request to end a service's backups from a spec. A stack file that merely lacks the schedule is no such request.
+pub(super) fn check_end_of_backups(
+    spec: &mut ServiceSpec,
+    old: Option<&ServiceSpec>,
+) -> Result<(), Status> {
+    let is_requested = spec.take_end_of_backups();
+    let is_scheduled = |spec: &ServiceSpec| spec.options().backup.schedule.is_some();
+    if is_requested
+        || is_scheduled(spec)
+        || !old.is_some_and(is_scheduled)
+        || !spec.labels.contains_key(STACK_LABEL)
+    {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(format!(
+        "{0} would no longer be backed up; keep its label {1}, or end its backups first: skep service update --backup auto {0}",
+        spec.name,
+        option::BACKUP.label
+    )))
 }
 
 /// Checks an earlier spec against the objects that may have changed since it was accepted.

@@ -8,13 +8,12 @@ use ipnet::Ipv4Net;
 use skep_proto::cluster::{Cluster, ClusterSpec};
 use skep_proto::ids::RequestId;
 use skep_proto::node::NodeState;
-use skep_proto::option::VolumeLoss;
 use skep_proto::unlock::UnlockKey;
 use skep_proto::wire::{self, WireError};
 use tonic::Status;
 
 use super::Control;
-use crate::state::{Answer, Change, VolumeOperation};
+use crate::state::{Answer, Change};
 
 /// Minimum and maximum heartbeat period. Several heartbeats must fit into the time after which a node is marked down.
 const HEARTBEAT_RANGE: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(60));
@@ -93,11 +92,7 @@ impl Control {
             (Some(false), _) => None,
             (_, kept) => kept.clone(),
         };
-        // Whoever sets the time after which stateful tasks are replaced expects that they are.
-        let replaces = settings.stateful_lost_after.is_some();
-        let operation =
-            replaces.then_some(VolumeOperation::SetOnLoss(Some(VolumeLoss::Empty)).into());
-        if spec == old.spec && unlock == old.unlock && !replaces {
+        if spec == old.spec && unlock == old.unlock {
             return Ok(old);
         }
         let paced = spec.heartbeat != old.spec.heartbeat || spec.down_after != old.spec.down_after;
@@ -107,13 +102,8 @@ impl Control {
             ..Cluster::clone(&old)
         };
         let changes = vec![Change::PutCluster(Arc::new(new))];
-        self.commit_with(
-            request,
-            Answer::Cluster(old.id),
-            changes,
-            Vec::from_iter(operation),
-        )
-        .await?;
+        self.commit(request, Answer::Cluster(old.id), changes)
+            .await?;
         if paced {
             // Workers learn the heartbeat period when their session opens, so reopen all sessions.
             self.live.open_anew();

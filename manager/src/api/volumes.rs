@@ -145,7 +145,9 @@ impl Control {
         if let Some(Answer::Node(node)) = state.answered(id).map(|it| &it.answer) {
             return Ok(chosen(&state, name, *node));
         }
-        check_name(name)?;
+        if !skep_proto::backup::is_bind(name) {
+            check_name(name)?;
+        }
         let choice = Choice {
             name: name.clone(),
             node: optional_node(&state, &message.node)?,
@@ -189,7 +191,8 @@ impl Control {
             let copy = state
                 .volume(name)
                 .and_then(|volume| volume.copies.get(&node));
-            if copy.is_some_and(|copy| copy.outdated && !copy.closed) && !state.is_down(node) {
+            let is_noted = !skep_proto::backup::is_bind(name) && !state.is_down(node);
+            if is_noted && copy.is_some_and(|copy| copy.outdated && !copy.closed) {
                 let message = wire::NodeCopyRequest { name: name.clone() };
                 let call = async { self.node_volumes(node).await?.reopen_copy(message).await };
                 if let Err(status) = in_time(call).await {

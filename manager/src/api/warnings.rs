@@ -1,7 +1,5 @@
 //! Warnings about a service or network that is created or changed. Pure.
 
-mod labels;
-
 use std::sync::Arc;
 
 use skep_proto::host_problem::HostProblem;
@@ -11,6 +9,7 @@ use skep_proto::login::Logins;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
+use super::labels;
 use super::services::new_service;
 use crate::plan::{Author, lacks_encryption, revoked, silent_peers, volumes};
 use crate::state::State;
@@ -70,26 +69,15 @@ pub(super) fn of_count(requested: Mode, spec: &ServiceSpec) -> Option<String> {
 pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<String> {
     let replaces = !old.spec.same_tasks(&new.spec);
     let mut warnings = labels::warnings(&new.spec, Some(&old.spec));
-    if replaces
-        || old.spec.update.monitor != new.spec.update.monitor
-        || old.spec.lost_after != new.spec.lost_after
-    {
+    if replaces || old.spec.update.monitor != new.spec.update.monitor {
         warnings.extend(of_spec(state, new));
     } else if new.spec.mode.replicas() > old.spec.mode.replicas() {
         warnings.extend(volumes::empty_namesake(state, new));
     }
     warnings.extend(volumes::left_behind(state, new));
-    warnings.extend(volumes::bind_mount_forgotten(state, old, new));
     if replaces || old.spec.labels != new.spec.labels {
         warnings.extend(volumes::writer_on_each_node(state, new));
         warnings.extend(of_backups(state, new));
-    }
-    let is_backed_up = |service: &Service| service.spec.options().backup.schedule.is_some();
-    if is_backed_up(old) && !is_backed_up(new) {
-        warnings.push(format!(
-            "{} is no longer backed up; the backups that exist are kept",
-            new.spec.name
-        ));
     }
     warnings.extend(crate::routes::warnings(state, new));
     warnings.extend(crate::routes::withdrawal_warnings(
@@ -163,62 +151,13 @@ pub(super) fn nodes_without_encryption(state: &State) -> (usize, Option<String>)
 mod tests {
     use std::sync::Arc;
 
-    use skep_proto::ids::{NodeId, TaskId};
+    use skep_proto::ids::NodeId;
     use skep_proto::option::VOLUME_WRITERS;
-    use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec, VolumeUse};
+    use skep_proto::spec::{ContainerSpec, Mount, MountSource, TaskSpec, VolumeUse};
 
     use super::*;
     use crate::plan::routes::fixture::state_with;
     use crate::state::{Change, Entry};
-
-    #[test]
-    fn a_scale_to_0_names_the_node_with_the_bind_mount() {
-        for (constraint, replicas, warns) in [
-            ("node.role==worker", 0, true),
-            ("node.role==worker", 2, false),
-            ("node.hostname==node-1", 0, false),
-        ] {
-            let mut task_spec = TaskSpec::new(ContainerSpec::new("image"));
-            task_spec.constraints.push(constraint.parse().unwrap());
-            task_spec.container.mounts.push(Mount {
-                source: MountSource::Bind {
-                    path: "/srv/db".to_owned(),
-                    propagation: Propagation::default(),
-                    recursive: true,
-                },
-                target: "/data".to_owned(),
-                read_only: false,
-            });
-            let [old, new] = [1, replicas].map(|replicas| {
-                let mut spec = ServiceSpec::new("db", task_spec.clone());
-                spec.mode = Mode::Replicated { replicas };
-                crate::builders::service(ServiceId::new(1), spec)
-            });
-
-            let mut changes = Vec::from([1, 2].map(|id| {
-                let mut node = crate::builders::node(NodeId::new(id));
-                node.description.hostname = format!("node-{id}");
-                Change::PutNode(Arc::new(node))
-            }));
-            let mut task = crate::builders::task(TaskId::new(1), old.id);
-            task.node = Some(NodeId::new(1));
-            changes.push(Change::PutService(Arc::new(old.clone())));
-            changes.push(Change::PutTask(Arc::new(task)));
-            let mut state = State::default();
-            let entry = Entry {
-                changes,
-                ..Entry::default()
-            };
-            state.apply(1, &entry);
-
-            let warnings = of_change(&state, &old, &new).join("\n");
-            assert_eq!(
-                warnings.contains("--constraint-add node.hostname==node-1 db"),
-                warns,
-                "{constraint} {replicas}: {warnings}"
-            );
-        }
-    }
 
     #[test]
     fn one_writer_warns_that_it_does_not_protect_the_share_of_a_global_service() {

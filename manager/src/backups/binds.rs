@@ -1,6 +1,6 @@
 //! Finds the tasks that mount the directories which a restore replaces. Pure.
 //!
-//! Only a volume can hold a task back. So the other tasks that write there must not run, and those that only read are
+//! Only a record can hold a task back. So the other tasks that write there must not run, and those that only read are
 //! replaced after the switch, because a mount follows its directory through a rename.
 
 use std::path::Path;
@@ -8,14 +8,33 @@ use std::sync::Arc;
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::service::Service;
+use skep_proto::shares;
 use skep_proto::task::Task;
 
 use crate::plan::volumes::is_live;
 use crate::state::backups::Restore;
 use crate::state::{State, slot_volumes};
 
-/// A task that mounts a path of a restore or something below it, and none of its volumes.
+/// Returns the sources of a restore whose records stop their tasks and hold them back. A directory on a share may have writers
+/// on any node.
+pub(super) fn recorded<'a>(
+    state: &'a State,
+    restore: &'a Restore,
+) -> impl Iterator<Item = &'a String> {
+    let is_local = |path: &str| {
+        state
+            .node(restore.node)
+            .is_some_and(|node| !shares::contains(&node.description.labels, path))
+    };
+    restore
+        .sources
+        .keys()
+        .filter(move |source| !is_bind(source) || state.has(Feature::SlotData) && is_local(source))
+}
+
+/// A task that mounts a path of a restore or something below it, and is not held back by a record.
 pub(super) struct User<'a> {
     pub(super) task: &'a Task,
     pub(super) service: &'a Service,
@@ -51,7 +70,7 @@ pub(super) fn users<'a>(state: &'a State, restore: &Restore, node: NodeId) -> Ve
         state
             .volumes_of(task.id)
             .iter()
-            .any(|name| restore.sources.contains_key(name))
+            .any(|name| recorded(state, restore).any(|source| source == name))
     };
     state
         .tasks_on(node)
@@ -72,7 +91,7 @@ pub(super) fn check(state: &State, restore: &Restore, service: &Service) -> Resu
         .slots()
         .into_iter()
         .flat_map(|slot| state.tasks_in(service.id, slot));
-    if restore.volumes().next().is_none() && own.any(|task| is_live(task)) {
+    if recorded(state, restore).next().is_none() && own.any(|task| is_live(task)) {
         return refusal(service, "writes to");
     }
 

@@ -125,6 +125,7 @@ pub(crate) fn write_entry(snapshot: &Snapshot) -> wire::BackupEntry {
         sources: snapshot.sources.clone(),
         origins: snapshot.origins.clone(),
         dump: snapshot.is_dump,
+        files: snapshot.files.clone(),
         revision: snapshot.revision,
         images: snapshot.images.clone(),
     }
@@ -141,6 +142,7 @@ fn read_entry(entry: wire::BackupEntry) -> Snapshot {
         sources: entry.sources,
         origins: entry.origins,
         is_dump: entry.dump,
+        files: entry.files,
         revision: entry.revision,
         images: entry.images,
     }
@@ -676,6 +678,9 @@ fn describe(state: &State, service: &str, part: &Part, host: &str) -> Snapshot {
         service: service.to_owned(),
         node: host.to_owned(),
         slots: part.slots.clone(),
+        files: (state.service_named(service)).map_or_else(Vec::new, |service| {
+            sources::beside_dump(state, service, part)
+        }),
         time: wall_time(),
         sources: part
             .sources
@@ -713,6 +718,7 @@ fn node_restore(
         stored_as: restore.stored_as.clone(),
         dump: restore.dump.is_some(),
         loaded: restore.dump == Some(DumpStage::Loaded),
+        directories: super::mapping::bound_directories(state, restore),
     };
     Ok((restore.node, message))
 }

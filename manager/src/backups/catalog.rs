@@ -26,8 +26,10 @@ pub(crate) struct Snapshot {
     pub(crate) sources: BTreeMap<String, u64>,
     /// By source: when its data was first backed up, in milliseconds since 1970.
     pub(crate) origins: BTreeMap<String, u64>,
-    /// It holds the output of a dump command, and no files.
+    /// It holds the output of a dump command.
     pub(crate) is_dump: bool,
+    /// Of a dump: the sources that it does not cover, and whose files it holds.
+    pub(crate) files: Vec<String>,
     /// The log index of a cluster's state. For a service: the first index at which the state fits it. 0 if unknown.
     pub(crate) revision: u64,
     /// The digests of the images that a cluster's state needs.

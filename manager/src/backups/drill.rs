@@ -10,6 +10,7 @@ use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::network::Predefined;
 use skep_proto::node::Node;
+use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
 use skep_proto::spec::{
     HealthCheck, HealthTest, Mount, MountSource, NetworkUse, RestartCondition, ServiceSpec,
@@ -57,10 +58,11 @@ pub(super) fn service(
     };
 
     let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);
-    let spec = Arc::new(ServiceSpec::new(
-        format!("{stem}.{purpose}-{}", restore.number),
-        task,
-    ));
+    let mut spec = ServiceSpec::new(format!("{stem}.{purpose}-{}", restore.number), task);
+    // It keeps no anonymous volume, and follows no writer of what it reads.
+    spec.labels
+        .insert(ON_VOLUME_LOSS.label.to_owned(), "empty".to_owned());
+    let spec = Arc::new(spec);
     let author = Author {
         by: if restore.is_drill {
             "skep drill restore"
@@ -110,6 +112,20 @@ fn task(
         }
     });
     container.mounts = mounts.collect();
+    for volume in slot_volumes::anonymous(state, live, &live.spec.task, slot) {
+        if let Some((target, copy)) = volume.anonymous.zip(copies.get(&volume.name)) {
+            let source = MountSource::Volume(VolumeUse::default());
+            let mount = Mount {
+                source,
+                target,
+                read_only: false,
+            };
+            container
+                .mounts
+                .retain(|other| Path::new(&other.target) != Path::new(&mount.target));
+            container.mounts.push(on_copy(&mount, copy, is_loader));
+        }
+    }
     container.health = Some(health_check(container.health.take(), restore, is_loader));
     container.namespaces.pid = Default::default();
     container.namespaces.ipc = Default::default();
@@ -144,6 +160,15 @@ fn on_copy(mount: &Mount, copy: &str, is_loader: bool) -> Mount {
         MountSource::Bind {
             path, propagation, ..
         } => (*path, *propagation) = (copy.to_owned(), Default::default()),
+        // A volume that binds a directory is loaded beside that directory.
+        MountSource::Volume(volume) if is_bind(copy) => {
+            let path = Path::new(copy).join(volume.subpath.take().unwrap_or_default());
+            mount.source = MountSource::Bind {
+                path: path.to_string_lossy().into_owned(),
+                propagation: Default::default(),
+                recursive: true,
+            };
+        }
         MountSource::Volume(volume) => {
             *volume = VolumeUse {
                 name: Some(copy.to_owned()),

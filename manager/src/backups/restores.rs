@@ -201,7 +201,7 @@ impl<'a> Step<'a> {
         let node = state
             .node(restore.node)
             .ok_or("its node has been removed")?;
-        switch::check_mounts(restore, live, node).map_err(|refusal| refusal.0)?;
+        switch::check_mounts(state, restore, live, node).map_err(|refusal| refusal.0)?;
 
         let service = drill::service(
             state,
@@ -228,11 +228,14 @@ impl<'a> Step<'a> {
                 .restore_into(restore.node, name)
                 .is_some_and(|holder| holder == restore)
         };
-        let held = Vec::from_iter(restore.volumes().filter(is_held));
+        let held = Vec::from_iter(restore.sources.keys().filter(is_held));
         if state.node(restore.node).is_none() {
             return self.fail("its node has been removed");
         }
-        if held.is_empty() && restore.volumes().next().is_some() {
+        let is_taken = |name: &String| state.restore_into(restore.node, name).is_some();
+        if held.is_empty()
+            && (restore.volumes().next().is_some() || restore.sources.keys().any(is_taken))
+        {
             return self.fail("another restore has taken its place");
         }
 

@@ -81,11 +81,13 @@ pub(crate) fn restart_all(state: &State) -> impl Iterator<Item = Operation> {
     })
 }
 
-/// Returns the log index of the last change to a service, its secrets or its configs.
+/// Returns the log index of the last change to a service, its secrets, its configs or its set of anonymous volumes.
 pub(super) fn revision(state: &State, service: &Service) -> u64 {
     let files = uses(&service.spec.task).filter_map(|(id, _)| state.file(id));
-    files
-        .map(|file| file.version)
+    // Only the state ties an anonymous volume to its slot.
+    let versions = files.map(|file| file.version);
+    versions
+        .chain(state.first_anonymous_writes(service))
         .fold(service.version, u64::max)
 }
 
@@ -214,6 +216,11 @@ impl RecordEdit<'_> {
             return;
         };
 
+        // A stack's schedule reaches all its services, because only a task's node knows whether its image has a volume.
+        let service = self.state.service_named(self.service);
+        let due = due
+            .filter(|_| service.is_none_or(|service| sources::may_have_data(self.state, service)));
+
         let record = self.edit();
         record.timer = timer;
         record.due = record.due.or(due).filter(|_| schedule.is_some());
@@ -258,7 +265,7 @@ impl RecordEdit<'_> {
             None => Err("the service has been removed"),
             Some(service) => Some(sources::parts(state, service))
                 .filter(|parts| !parts.is_empty())
-                .ok_or("it has no data to save: no task has written to a named local volume or a listed bind mount"),
+                .ok_or(sources::NO_DATA),
         };
         let started = self.observed.wall;
         let record = self.edit();

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
+use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, Mount, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, TaskState};
@@ -12,16 +13,40 @@ use skep_proto::task::{Slot, TaskState};
 use crate::state::backups::Part;
 use crate::state::{State, VolumeUser, slot_volumes};
 
+pub(crate) const NO_DATA: &str = "it has written to no volume or bind mount";
+
+/// Whether a service has a mount to back up, or has written to an anonymous volume.
+pub(crate) fn may_have_data(state: &State, service: &Service) -> bool {
+    let is_kept = |slot| kept(state, service, slot).next().is_some();
+    service.spec.backed_up_mounts().next().is_some()
+        || state.uses_anonymous_volumes(service) && slots(state, service).into_iter().any(is_kept)
+}
+
+/// Returns the target and the name of each anonymous volume that a slot has written to, and that is not excluded.
+pub(super) fn kept<'a>(
+    state: &State,
+    service: &'a Service,
+    slot: Slot,
+) -> impl Iterator<Item = (String, String)> + use<'a> {
+    let volumes = slot_volumes::owned(state, service, (service.template, &service.spec.task), slot);
+    let kept = volumes
+        .into_iter()
+        .filter_map(|volume| Some((volume.anonymous?, volume.name)));
+    kept.filter(|(target, _)| !service.spec.options().backup.excludes(target))
+}
+
 /// Returns the nodes with the current copies of the volumes that a slot writes to. There are two only after a mishap.
 fn current_nodes(state: &State, service: &Service, slot: Slot) -> BTreeSet<NodeId> {
     let user = VolumeUser::new(&service.spec.name, slot);
-    let volumes = slot_volumes::owned(service, (service.template, &service.spec.task), slot);
+    let volumes = slot_volumes::owned(state, service, (service.template, &service.spec.task), slot);
     let nodes = volumes
         .iter()
         .filter(|volume| volume.writable)
         .filter_map(|volume| {
             let node = state.volume(&volume.name)?.users.get(&user)?.node;
-            (!is_shared(state, &volume.name, node)).then_some(node)
+            let copy = state.volume(&volume.name)?.copies.get(&node);
+            copy.is_none_or(|copy| !copy.shared && copy.plugin.is_none())
+                .then_some(node)
         });
     nodes.collect()
 }
@@ -35,11 +60,12 @@ pub(super) fn node_of(state: &State, service: &Service, slot: Slot) -> Option<No
         .or_else(last_run)
 }
 
+/// Whether a node's copy of a volume is with a plugin, or on a share or a disk, where skep can neither save nor replace it.
 pub(super) fn is_shared(state: &State, name: &str, node: NodeId) -> bool {
     let copy = state
         .volume(name)
         .and_then(|volume| volume.copies.get(&node));
-    copy.is_some_and(|copy| copy.shared || copy.is_external())
+    copy.is_some_and(|copy| copy.plugin.is_some() || copy.shared && !copy.directory)
 }
 
 fn slots(state: &State, service: &Service) -> Vec<Slot> {
@@ -84,21 +110,88 @@ fn mounts(state: &State, service: &Service, slot: Slot, node: NodeId) -> Vec<Mou
     mounts
 }
 
-/// Returns what a slot has on a node, perhaps more than once. A volume that no task has created yet has no data to save.
-fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> Vec<String> {
+/// What a slot has on a node.
+#[derive(Default)]
+pub(super) struct SlotSources {
+    /// The target and the source of what can be saved, perhaps more than once.
+    pub(super) saved: Vec<(String, String)>,
+    /// Why a backup of that is not whole.
+    pub(super) error: Option<String>,
+}
+
+impl SlotSources {
+    fn names(&self) -> Vec<String> {
+        self.saved
+            .iter()
+            .map(|(_, source)| source.clone())
+            .collect()
+    }
+}
+
+/// A volume that no task has created yet has no data to save.
+pub(super) fn sources(state: &State, service: &Service, slot: Slot, node: &Node) -> SlotSources {
     let user = VolumeUser::new(&service.spec.name, slot);
     let has_data = |name: &String| {
         let is_bound = state
             .volume(name)
             .is_some_and(|volume| volume.users.contains_key(&user));
-        (is_bound || node.description.volumes.contains(name)) && !is_shared(state, name, node.id)
+        is_bound || node.description.volumes.contains(name)
     };
-    let mounts = mounts(state, service, slot, node.id);
-    let sources = mounts
+
+    let mut found = SlotSources::default();
+    for mount in mounts(state, service, slot, node.id) {
+        let source = slot_volumes::source_of(service, slot, node, &mount);
+        if !mount.can_be_backed_up()
+            || source
+                .as_ref()
+                .is_some_and(|name| is_shared(state, name, node.id))
+        {
+            let volume = mount.data_source().unwrap_or_default();
+            found.error = Some(BackupOptions::cannot_save(volume, &mount.target));
+        } else if let Some(source) = source.filter(|source| is_bind(source) || has_data(source)) {
+            found.saved.push((mount.target, source));
+        }
+    }
+    found.saved.extend(kept(state, service, slot));
+
+    let targets = BTreeSet::from_iter(found.saved.iter().map(|(target, _)| target.as_str()));
+    match &service.spec.options().backup.dump {
+        Some(dump) if !dump.names_mounts() && targets.len() > 1 => {
+            found.error = Some(BackupOptions::unclear_dump(&Vec::from_iter(targets)));
+        }
+        Some(dump) if !targets.is_empty() && !targets.iter().any(|target| dump.covers(target)) => {
+            found.error = Some(BackupOptions::unclear_dump(&Vec::from_iter(targets)));
+            found.saved.clear();
+        }
+        _ => {}
+    }
+    found
+}
+
+/// Returns the sources of a part that its service's dump does not cover.
+pub(super) fn beside_dump(state: &State, service: &Service, part: &Part) -> Vec<String> {
+    let node = part.node.and_then(|id| state.node(id));
+    let Some((dump, node)) = service.spec.options().backup.dump.as_ref().zip(node) else {
+        return Vec::new();
+    };
+    let first = part
+        .slots
+        .first()
+        .filter(|_| !service.spec.mode.is_global());
+    let slot = first
+        .and_then(|number| number.parse().ok())
+        .map_or(Slot::Node(node.id), Slot::Replica);
+
+    let saved = sources(state, service, slot, node).saved;
+    let is_covered = |source: &String| {
+        saved
+            .iter()
+            .any(|(target, name)| name == source && dump.covers(target))
+    };
+    part.sources
         .iter()
-        .filter_map(|mount| slot_volumes::source_of(service, slot, node, mount));
-    sources
-        .filter(|source| is_bind(source) || has_data(source))
+        .filter(|source| !is_covered(source))
+        .cloned()
         .collect()
 }
 
@@ -110,6 +203,7 @@ pub(super) fn dump_command(service: &Service) -> Option<&str> {
 pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
     let is_dump = dump_command(service).is_some();
     let mut parts: BTreeMap<(NodeId, Vec<String>), Part> = BTreeMap::new();
+    let mut error = None;
     for slot in slots(state, service) {
         let Some(id) = node_of(state, service, slot) else {
             continue;
@@ -118,7 +212,7 @@ pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
         let own = state
             .node(id)
             .filter(|_| is_dump)
-            .map(|node| sources(state, service, slot, node));
+            .map(|node| sources(state, service, slot, node).names());
         let part = parts.entry((id, own.unwrap_or_default())).or_default();
         part.node = Some(id);
 
@@ -133,7 +227,9 @@ pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
             continue;
         };
 
-        let sources = sources(state, service, slot, node);
+        let found = sources(state, service, slot, node);
+        let sources = found.names();
+        error = error.or(found.error);
         if !sources.is_empty() {
             part.slots.push(match slot {
                 Slot::Replica(number) => number.to_string(),
@@ -146,43 +242,24 @@ pub(crate) fn parts(state: &State, service: &Service) -> Vec<Part> {
             }
         }
     }
-    parts
-        .into_values()
-        .filter(|part| !part.sources.is_empty() || part.result.is_some())
-        .collect()
+    let parts = parts.into_values();
+    let parts = parts.filter(|part| !part.sources.is_empty() || part.result.is_some());
+
+    // The run fails, but saves what it can: that is better than no backup.
+    let failed = error.map(|error| Part {
+        result: Some(Err(error)),
+        ..Part::default()
+    });
+    parts.chain(failed).collect()
 }
 
 /// Returns the warnings about the backups of a service.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
-    let spec = &service.spec;
-    let name = &spec.name;
-    let mut warnings = Vec::from_iter(spec.left_out_of_backups());
-    if state.backup_settings().is_none() {
-        warnings.push(format!(
-            "the backups of {name} will fail until the cluster has a repository; set one with: skep backup config"
-        ));
-    }
-
-    let targets = Vec::from_iter(spec.backed_up_mounts().map(|mount| &*mount.target));
-    if spec.options().backup.dump.is_some() && targets.len() > 1 {
-        warnings.push(format!("the backups of {name} hold only its dump, and no files; a restore starts each of {} empty, and loads the dump", targets.join(", ")));
-    }
-
-    // A mount does not tell whether a volume was created with options.
-    let volumes = slot_volumes::owned(
-        service,
-        (service.template, &service.spec.task),
-        Slot::Replica(1),
-    );
-    for volume in volumes.iter().filter(|volume| volume.writable) {
-        let mut copies = state
-            .volume(&volume.name)
-            .into_iter()
-            .flat_map(|record| record.copies.values());
-        let text = format!("volume {}, which has a driver or options", volume.name);
-        if copies.any(|copy| copy.shared) && !warnings.iter().any(|known| known.contains(&text)) {
-            warnings.push(format!("the backups of {name} leave out {text}"));
-        }
-    }
-    warnings
+    let lacks_repository = state.backup_settings().is_none() && may_have_data(state, service);
+    Vec::from_iter(lacks_repository.then(|| {
+        format!(
+            "the backups of {} will fail until the cluster has a repository; set one with: skep backup config",
+            service.spec.name
+        )
+    }))
 }

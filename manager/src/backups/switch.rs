@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
+use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
 use skep_proto::task::{Slot, TaskState};
@@ -13,7 +14,7 @@ use skep_proto::time::ClusterTime;
 use super::Refusal;
 use super::catalog::Snapshot;
 use super::{binds, mapping, sources, unavailable};
-use crate::plan::volumes::Subject;
+use crate::plan::volumes::{Subject, described};
 use crate::plan::{filter, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::{Volume, is_wanted};
@@ -92,6 +93,11 @@ pub(crate) fn plan(
         restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
     }
     if restore.is_drill {
+        if let Some(source) = missing(state, &restore).first() {
+            return Err(Refusal(format!(
+                "the backup lacks the data in {source}; make a new one, or leave that data out with --backup-exclude"
+            )));
+        }
         check_drill(service, &restore, node)?;
         check_updated(state, service, &restore.slots())?;
     } else {
@@ -147,14 +153,31 @@ fn choose_sources(
     node: &Node,
 ) -> Result<(), Refusal> {
     for slot in restore.slots() {
-        let pairs = if snapshot.service == service.spec.name {
-            mapping::written(service, slot, node)
-                .into_values()
-                .map(|source| (source.clone(), source))
-                .collect()
+        let mut pairs = if snapshot.service == service.spec.name {
+            mapping::own_names(state, snapshot, service, slot, node)
         } else {
             mapping::stored_as(state, snapshot, service, slot, node)?
         };
+        // A dump that names several sources has no files of any, and may cover only some. The others stay as they are.
+        if snapshot.is_dump && snapshot.files.is_empty() && snapshot.sources.len() > 1 {
+            let written = mapping::written(state, service, slot, node);
+            let dump = service
+                .spec
+                .options()
+                .backup
+                .dump
+                .as_ref()
+                .ok_or(NO_LOAD_COMMAND)?;
+            if !dump.names_mounts() {
+                let targets = Vec::from_iter(written.keys().map(String::as_str));
+                return Err(BackupOptions::unclear_dump(&targets).into());
+            }
+            pairs.retain(|source, _| {
+                written
+                    .iter()
+                    .any(|(target, name)| name == source && dump.covers(target))
+            });
+        }
         for (source, stored) in pairs {
             restore.sources.extend(
                 snapshot
@@ -175,10 +198,20 @@ fn choose_sources(
         )));
     }
 
-    // The rest would be loaded into the temporary container, and go with it.
-    if snapshot.is_dump && restore.sources.len() < snapshot.sources.len() {
+    // It would be loaded into the temporary container, and go with it.
+    let is_restored = |stored: &&String| {
+        restore
+            .sources
+            .keys()
+            .any(|source| restore.stored_as.get(source).unwrap_or(source) == *stored)
+    };
+    let mut dumped = snapshot
+        .sources
+        .keys()
+        .filter(|source| !snapshot.files.contains(source));
+    if snapshot.is_dump && !dumped.any(|stored| is_restored(&stored)) {
         return Err(Refusal(
-            "it lacks one of the mounts that the dump was made with; mount that again".to_owned(),
+            "it lacks the mount that the dump was made with; mount that again".to_owned(),
         ));
     }
     Ok(())
@@ -222,13 +255,14 @@ pub(crate) fn missing(state: &State, restore: &Restore) -> Vec<String> {
     };
 
     let mut wanted = BTreeSet::new();
-    for mount in service.spec.backed_up_mounts() {
-        let slots = restore.slots().into_iter();
-        wanted.extend(slots.filter_map(|slot| slot_volumes::source_of(service, slot, node, mount)));
+    for slot in restore.slots() {
+        for mount in service.spec.backed_up_mounts() {
+            let source = slot_volumes::source_of(service, slot, node, mount);
+            wanted.extend(source.or_else(|| mount.data_source().map(str::to_owned)));
+        }
+        wanted.extend(sources::kept(state, service, slot).map(|(_, name)| name));
     }
-    wanted.retain(|source| {
-        !restore.sources.contains_key(source) && !sources::is_shared(state, source, node.id)
-    });
+    wanted.retain(|source| !restore.sources.contains_key(source));
     wanted.into_iter().collect()
 }
 
@@ -287,12 +321,13 @@ pub(super) fn check_updated(
 
 /// Fails if the service has changed since the restore was planned, so that its tasks would not see the restored data.
 pub(super) fn check_mounts(
+    state: &State,
     restore: &Restore,
     service: &Service,
     node: &Node,
 ) -> Result<(), Refusal> {
     let slots = restore.slots().into_iter();
-    let written = slots.flat_map(|slot| mapping::written(service, slot, node).into_values());
+    let written = slots.flat_map(|slot| mapping::written(state, service, slot, node).into_values());
     let written = BTreeSet::from_iter(written);
     let mut sources = restore.sources.keys();
     match sources.find(|source| !written.contains(*source)) {
@@ -329,11 +364,11 @@ pub(super) fn switch(
         .node(restore.node)
         .ok_or("its node has been removed")?;
     check_takes_tasks(node)?;
-    check_mounts(restore, service, node).map_err(|refusal| refusal.0)?;
+    check_mounts(state, restore, service, node).map_err(|refusal| refusal.0)?;
     binds::check(state, restore, service)?;
 
     let mut operations = Vec::new();
-    for name in restore.volumes() {
+    for name in binds::recorded(state, restore) {
         if volume_move::all(state)
             .iter()
             .any(|record| record.phase.is_active() && record.has(name))
@@ -380,7 +415,7 @@ fn users(
 ) -> Result<BTreeSet<VolumeUser>, String> {
     let slots = restore.replicas.iter().copied().map(Slot::Replica);
     let slots = slots.filter(|slot| {
-        mapping::written(service, *slot, node)
+        mapping::written(state, service, *slot, node)
             .values()
             .any(|source| source == name)
     });
@@ -442,7 +477,7 @@ fn sharing_warnings(state: &State, restore: &Restore) -> Vec<String> {
     };
 
     let mut warnings = Vec::new();
-    for name in restore.volumes() {
+    for name in binds::recorded(state, restore) {
         let users = users(state, restore, service, name, node).unwrap_or_default();
         let volume = state.volume(name).into_iter();
         let mounts = volume.flat_map(|volume| volume.mounts_on(node.id));
@@ -455,7 +490,10 @@ fn sharing_warnings(state: &State, restore: &Restore) -> Vec<String> {
                 (!restore.slots().contains(&user.slot)).then(|| user.to_string())
             };
             warnings.extend(subject.map(|subject| {
-                format!("{subject} uses volume {name} too, and gets the restored data")
+                format!(
+                    "{subject} uses {} too, and gets the restored data",
+                    described(name)
+                )
             }));
         }
     }

@@ -10,11 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::assignment::{
-    AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation,
+    AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, SlotData,
 };
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
+use skep_proto::level::Feature;
 use skep_proto::network::Network;
 use skep_proto::node::NodeState;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
@@ -25,9 +26,9 @@ use skep_proto::view::{
     EndpointState, EndpointView, NetworkView, NodeView, PortTarget, PortView, ServiceView, View,
 };
 
-use crate::plan::node_view;
+use crate::plan::{fence, node_view};
 use crate::state::legacy::Release;
-use crate::state::slot_volumes::template_labels;
+use crate::state::slot_volumes::{self, template_labels};
 use crate::state::{Holder, State, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
@@ -115,6 +116,8 @@ fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
     let files = state.given(spec);
     Some(AssignedTask {
         surroundings: template_inputs(state, task, service, spec, &files),
+        data: (!ended && state.has(Feature::SlotData))
+            .then(|| slot_data(state, task, service, spec)),
         id: task.id,
         service: task.service,
         service_name: service.spec.name.clone(),
@@ -126,6 +129,31 @@ fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files,
     })
+}
+
+fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> SlotData {
+    // A predecessor that still runs may yet write to its volume. The node knows by the time that it creates the container.
+    let anonymous = slot_volumes::anonymous(state, service, spec, task.slot).into_iter();
+    let is_here = |name: &str| {
+        state
+            .volume(name)
+            .zip(task.node)
+            .is_some_and(|(volume, node)| volume.is_used_on(node))
+    };
+    let here = anonymous.filter(|volume| is_here(&volume.name));
+
+    let needs_lease = fence::needs_lease(state, task);
+    let others = fence::witnesses(state)
+        .take_while(|_| needs_lease)
+        .filter(|node| Some(node.id) != task.node);
+    SlotData {
+        keeps_anonymous: slot_volumes::keeps_anonymous(service),
+        volumes: here
+            .filter_map(|volume| Some((volume.anonymous?, volume.name)))
+            .collect(),
+        needs_lease,
+        witnesses: others.filter_map(|node| node.listen_addr()).collect(),
+    }
 }
 
 /// A name resolves on the first network that has it, and another stack may have a `db` on a shared one. The order is not

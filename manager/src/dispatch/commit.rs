@@ -2,13 +2,16 @@
 
 use std::time::{Duration, Instant};
 
+use skep_proto::assignment::TaskData;
 use skep_proto::ids::TaskId;
 use skep_proto::network::NetworkHealth;
 use skep_proto::task::TaskStatus;
 use tokio::sync::mpsc;
 
 use super::Dispatch;
-use super::describe::{Described, keep_network_health, keep_part, keep_vanished, keep_volumes};
+use super::describe::{
+    Described, keep_network_health, keep_part, keep_task_data, keep_vanished, keep_volumes,
+};
 use super::pacer::Pacer;
 use super::session::ToWorker;
 use crate::leader::Session;
@@ -26,6 +29,7 @@ pub(super) enum Durable {
         tasks: Vec<(TaskId, TaskStatus)>,
         conditions: Option<TaskConditions>,
         volumes: Option<Vec<String>>,
+        data: Vec<(TaskId, TaskData)>,
         network: Option<NetworkHealth>,
     },
     Described(Described),
@@ -45,14 +49,15 @@ pub(super) async fn commit_reports(
 ) {
     let mut is_first_list = dispatch.live.start_of(session.node).first_volume_list;
     while let Some(durable) = reports.recv().await {
-        let (number, tasks, conditions, volumes, network) = match durable {
+        let (number, tasks, conditions, volumes, data, network) = match durable {
             Durable::Report {
                 number,
                 tasks,
                 conditions,
                 volumes,
+                data,
                 network,
-            } => (number, tasks, conditions, volumes, network),
+            } => (number, tasks, conditions, volumes, data, network),
             Durable::Described(part) => {
                 if !keep_part(&dispatch, session.node, part).await {
                     break;
@@ -74,6 +79,8 @@ pub(super) async fn commit_reports(
             Some(volumes) => keep_volumes(&dispatch, session.node, volumes).await,
             None => true,
         };
+        // The planner may place a successor as soon as it sees a status.
+        let kept = kept && keep_task_data(&dispatch, session.node, data).await;
         let kept = match &network {
             Some(health) if kept => keep_network_health(&dispatch, session.node, health).await,
             _ => kept,

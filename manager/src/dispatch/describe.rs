@@ -4,14 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use skep_proto::assignment::TaskData;
 use skep_proto::host_problem::HostProblem;
+use skep_proto::ids::TaskId;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
+use crate::state::Operation;
 use crate::state::{Change, Entry, State, VolumeOperation};
 
+/// Bytes of reports about mounts in one log entry, which holds 1 MiB.
+const MAX_DATA_BYTES: usize = 512 << 10;
+/// Those of a task or a mount, apart from names.
+const DATA_OVERHEAD: usize = 32;
 /// Maximum number of attempts to commit a description while others modify the node.
 const MAX_ATTEMPTS: usize = 5;
 /// Maximum length in bytes of a stored text about a node's network or disk.
@@ -110,7 +117,7 @@ pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[
     let names = Vec::from_iter(
         state
             .volumes_on(node)
-            .filter(|name| !listed.contains(name))
+            .filter(|name| !listed.contains(name) && !skep_proto::backup::is_bind(name))
             .cloned(),
     );
     if names.is_empty() {
@@ -123,6 +130,54 @@ pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[
         .propose_with(Entry::default(), operations)
         .await;
     outcome.is_ok_and(|outcome| outcome.is_fully_applied())
+}
+
+/// Commits what a node says about the mounts of its own tasks. Returns `false` on failure.
+pub(super) async fn keep_task_data(
+    dispatch: &Dispatch,
+    node: NodeId,
+    reported: Vec<(TaskId, TaskData)>,
+) -> bool {
+    let state = dispatch.store.stale();
+    let mut batches: Vec<Vec<Operation>> = Vec::new();
+    let mut bytes = 0;
+    for (id, mut data) in reported {
+        data.mounts.retain(|mount| {
+            let is_name = || skep_proto::validate::volume_name("source", &mount.source).is_ok();
+            mount.target.is_none() || is_name()
+        });
+        let sizes = data.mounts.iter().map(|mount| {
+            mount.source.len() + mount.target.as_ref().map_or(0, String::len) + DATA_OVERHEAD
+        });
+        let size = sizes.sum::<usize>() + DATA_OVERHEAD;
+        let task = state.task(id).filter(|task| task.node == Some(node));
+        if size > MAX_DATA_BYTES || !task.is_some_and(|task| state.is_news(task, &data)) {
+            continue;
+        }
+
+        let operation = VolumeOperation::TaskData(id, data).into();
+        bytes += size;
+        match batches.last_mut().filter(|_| bytes <= MAX_DATA_BYTES) {
+            Some(batch) => batch.push(operation),
+            None => {
+                batches.push(vec![operation]);
+                bytes = size;
+            }
+        }
+    }
+    drop(state);
+
+    for operations in batches {
+        if dispatch
+            .store
+            .propose_with(Entry::default(), operations)
+            .await
+            .is_err()
+        {
+            return false;
+        }
+    }
+    true
 }
 
 /// Commits the list of a node's volumes.

@@ -220,6 +220,7 @@ fn note_report(
         number,
         tasks: report.tasks,
         volumes: report.volumes,
+        data: report.data,
         network: report.network,
     }
 }

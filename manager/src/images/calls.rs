@@ -143,5 +143,6 @@ fn task_for(state: &State, pull: Pull) -> Option<AssignedTask> {
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files: Vec::new(),
         surroundings: None,
+        data: None,
     })
 }

@@ -135,6 +135,8 @@ struct OpenSession {
     from: Option<IpAddr>,
     /// When the last message arrived.
     last_seen: Instant,
+    /// See [`NodeLiveness::is_steady`].
+    steady_at: Instant,
 }
 
 /// Whether a machine may take a node's session.
@@ -346,6 +348,7 @@ impl LiveState {
             ended: ended.clone(),
             from,
             last_seen: now,
+            steady_at: now + full + plan::fence::WAIT,
         };
         if let Some(older) = entry.session.replace(open) {
             older.ended.cancel();
@@ -718,6 +721,10 @@ impl NodeLive {
         };
         NodeLiveness {
             session,
+            is_steady: self
+                .session
+                .as_ref()
+                .is_some_and(|open| open.steady_at <= now),
             acknowledged: self.networks.clone(),
             images: self.images.clone(),
         }

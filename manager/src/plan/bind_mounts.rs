@@ -1,17 +1,15 @@
-//! Keeps a slot on the node where it has written to a bind mount, as far as that node can run its next task. Pure.
+//! Keeps a slot on its node while it has not written to its bind mounts and anonymous volumes, as far as that node can run its
+//! next task. Pure.
 //!
-//! Managers cannot tell a local directory from one that all nodes share. So this is a preference: only a single writer waits
-//! for a node that is away, and only as long as after its loss.
+//! Its last task may yet write to them when it stops. Once it has, [`super::volumes`] decides.
 
 use skep_proto::ids::NodeId;
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Task, TaskState};
-use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::filter::{self, Unfit};
-use super::{data, stateful};
 use crate::state::{FAILURES_KEPT, State, slot_volumes};
 
 /// Returns a directory that tasks with both specs write to.
@@ -34,12 +32,19 @@ pub(super) fn place(
     let state = &draft.state;
     service.spec.mode.replicas()?;
     let last = slot_volumes::last_run(state, task.service, task.slot)?;
-    kept_path(
+    let old = state
+        .template(last.service, last.template)
+        .map_or(spec, |old| old);
+    let is_anonymous = |name: &String| {
         state
-            .template(last.service, last.template)
-            .map_or(spec, |old| old),
-        spec,
-    )?;
+            .volume(name)
+            .is_some_and(|volume| volume.anonymous.is_some())
+    };
+    let may_write = service.spec.mode.replicas() == Some(1)
+        && state.volumes_of(last.id).iter().any(is_anonymous);
+    if kept_path(old, spec).is_none() && !may_write {
+        return None;
+    }
 
     let node = state.node(last.node?)?;
     if draft.shutting_down.contains(&node.id) || keeps_rejecting(state, task, node.id) {
@@ -56,25 +61,6 @@ pub(super) fn place(
     let is_occupied = unfit == Unfit::Former
         || Some(&unfit) == filter::occupied(state, service, spec, node).as_ref();
     (is_stopping && is_occupied).then_some(Err(Unfit::Former))
-}
-
-/// Returns until when a pending task waits for the down node on which its slot has written to a directory.
-pub(super) fn awaited_until(
-    draft: &Draft<'_>,
-    spec: &TaskSpec,
-    task: &Task,
-) -> Option<ClusterTime> {
-    let state = &draft.state;
-    let last = slot_volumes::last_run(state, task.service, task.slot)
-        .filter(|_| data::has_directory(state, task))?;
-    kept_path(
-        state
-            .template(last.service, last.template)
-            .map_or(spec, |old| old),
-        spec,
-    )?;
-    stateful::awaited_until(state, spec, task, state.node(last.node?)?)
-        .filter(|until| *until > draft.now)
 }
 
 /// Whether a node cannot start the slot's tasks any more, for example because the directory is gone.

@@ -1,24 +1,24 @@
-//! What counts as the data of a task. Node loss, shutdowns, drains, moves and drills all ask here. Pure.
+//! What a placed task has of its slot's data, by the records. Node loss, shutdowns, drains, moves and drills all ask here. Pure.
 
 use std::fmt;
 
-use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
-use skep_proto::option::VolumeLoss;
-use skep_proto::shares;
+use skep_proto::backup::is_bind;
+use skep_proto::level::Feature;
+use skep_proto::option::{VolumeLoss, VolumeWriters};
 use skep_proto::spec::{Mount, MountSource, TaskSpec};
 use skep_proto::task::Task;
 
-use super::{filter, volumes};
-use crate::state::State;
+use super::volumes;
+use crate::state::{State, VolumeUser, slot_volumes};
 
 /// Something that a task has written on its node, and that a task on another node would lack.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Data<'a> {
-    /// A named local volume.
+    /// A local volume that has a name, or that has stayed with its slot.
     Volume(&'a str),
-    /// A bind-mounted local directory of which it is the only writer.
+    /// A bind-mounted local directory.
     Directory(&'a str),
-    /// A volume without a name, from its spec or its image. It ends with the task.
+    /// An anonymous volume that ends with the task.
     Anonymous,
 }
 
@@ -32,7 +32,8 @@ impl fmt::Display for Data<'_> {
     }
 }
 
-/// Returns the data of a placed task. Only nodes know whether its image declares a volume, so the caller says that.
+/// Returns the data of a placed task. The caller says whether its image declares a volume, which the records do not if that
+/// ends with the task.
 pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> Vec<Data<'a>> {
     let (Some(service), Some(spec)) = (
         state.service(task.service),
@@ -42,78 +43,102 @@ pub(crate) fn of<'a>(state: &'a State, task: &Task, has_image_volume: bool) -> V
     };
 
     let recorded = state.volumes_of(task.id);
-    let is_local = |name: &&String| {
-        let copy = task
-            .node
-            .and_then(|node| state.volume(name)?.copies.get(&node));
-        copy.is_none_or(|copy| !copy.shared)
+    let key = (VolumeUser::new(&service.spec.name, task.slot), task.id);
+    let holds_data = |name: &&String| {
+        let Some((volume, node)) = state.volume(name).zip(task.node) else {
+            return true;
+        };
+        let is_unwritten = volume
+            .mounts
+            .get(&key)
+            .is_some_and(|mount| mount.is_unwritten);
+        volume.copies.get(&node).is_none_or(|copy| !copy.shared)
+            && (!is_unwritten || volume.users.contains_key(&key.0))
     };
-    let mut found = Vec::from_iter(
-        recorded
-            .iter()
-            .filter(is_local)
-            .map(|name| Data::Volume(name)),
-    );
+    let mut names = Vec::from_iter(recorded.iter().filter(holds_data).map(String::as_str));
     if recorded.is_empty() {
-        found.extend(
-            spec.container
-                .local_volumes()
-                .map(|(name, _)| Data::Volume(name)),
-        );
+        names.extend(spec.container.local_volumes().map(|(name, _)| name));
     }
-    found.extend(
-        service
-            .spec
-            .data_directories(spec)
-            .into_iter()
-            .filter(|path| !is_shared(state, task, spec, path))
-            .map(Data::Directory),
-    );
+    if !state.has(Feature::SlotData) && service.spec.is_single_writer(spec) {
+        names.extend(spec.container.written_paths());
+    }
+    let mut found = Vec::from_iter(names.into_iter().map(|name| {
+        if is_bind(name) {
+            Data::Directory(name)
+        } else {
+            Data::Volume(name)
+        }
+    }));
 
-    let is_anonymous = |mount: &Mount| matches!(&mount.source, MountSource::Volume(volume) if volume.name.is_none());
-    if has_image_volume || spec.container.mounts.iter().any(is_anonymous) {
+    let is_kept = state.has(Feature::SlotData) && slot_volumes::keeps_anonymous(service);
+    if !is_kept && (has_image_volume || spec.container.mounts.iter().any(Mount::is_anonymous)) {
         found.push(Data::Anonymous);
     }
     found
 }
 
-/// Whether every node that may get the task has a directory from the same share as the task's node.
-fn is_shared(state: &State, task: &Task, spec: &TaskSpec, path: &str) -> bool {
-    let Some(own) = task.node.and_then(|node| state.node(node)) else {
-        return false;
-    };
-    let mut nodes = state
-        .nodes()
-        .filter(|node| filter::unsuitable(spec, node).is_none())
-        .peekable();
-    nodes.peek().is_some()
-        && nodes
-            .all(|node| shares::is_same(&own.description.labels, &node.description.labels, path))
+/// Whether a user has let the next task of this one's slot start without its data.
+pub(super) fn is_disposable(state: &State, task: &Task) -> bool {
+    let own = state
+        .service(task.service)
+        .and_then(|service| service.spec.options().on_volume_loss);
+    own.or_else(|| state.volume_settings()?.on_loss) == Some(VolumeLoss::Empty)
 }
 
-/// Whether a task is the only writer of a directory on its node.
-pub(super) fn has_directory(state: &State, task: &Task) -> bool {
-    of(state, task, false)
+/// Returns a volume or directory that other nodes reach too, and of which a task is the only writer.
+pub(super) fn share_of<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
+    let service = state.service(task.service)?;
+    let spec = state.template(task.service, task.template)?;
+    if service.spec.options().volume_writers == Some(VolumeWriters::Many) {
+        return None;
+    }
+
+    let is_recorded_share = |name: &String| {
+        let copy = state
+            .volume(name)
+            .zip(task.node)
+            .and_then(|(volume, node)| volume.copies.get(&node));
+        copy.is_some_and(|copy| copy.shared)
+    };
+    let has_recorded_share = state.volumes_of(task.id).iter().any(is_recorded_share);
+    // A user who lets a directory fail over may share it in a way that skep does not detect.
+    let is_declared = service.spec.options().on_volume_loss == Some(VolumeLoss::Empty);
+    let is_share = |mount: &&Mount| match &mount.source {
+        MountSource::Volume(volume) if volume.is_local() || volume.plugin().is_some() => {
+            has_recorded_share
+        }
+        MountSource::Volume(volume) if !volume.binds_directory() => true,
+        _ => has_recorded_share || is_declared,
+    };
+    let written = spec
+        .container
+        .mounts
         .iter()
-        .any(|data| matches!(data, Data::Directory(_)))
+        .filter(|mount| !mount.read_only);
+    let mut shares = written.filter(is_share).filter_map(Mount::data_source);
+    shares.find(|source| service.spec.is_per_slot(source))
 }
 
 /// Whether a task's service has not agreed to go on without this data.
 pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
     match data {
-        Data::Volume(_) => volumes::waits_for(state, task),
-        Data::Directory(_) => state.service(task.service).is_some_and(|service| {
-            let labels = &service.spec.labels;
-            let allows_empty = labels
-                .get(ALLOW_EMPTY_VOLUMES)
-                .is_some_and(|value| value == "true");
-            match service.spec.options().on_volume_loss {
-                Some(on_loss) => on_loss == VolumeLoss::Wait,
-                None => !allows_empty && service.spec.lost_after.is_none(),
-            }
-        }),
+        Data::Directory(_) if !state.has(Feature::SlotData) => !is_disposable(state, task),
+        Data::Volume(_) | Data::Directory(_) => volumes::waits_for(state, task),
         Data::Anonymous => false,
     }
+}
+
+/// Whether the only replica of a service has written to an anonymous volume, which its next task takes over.
+pub(super) fn has_anonymous_data(state: &State, task: &Task) -> bool {
+    let is_kept = |name: &String| {
+        state
+            .volume(name)
+            .is_some_and(|volume| volume.anonymous.is_some() && !volume.users.is_empty())
+    };
+    state.volumes_of(task.id).iter().any(is_kept)
+        && state
+            .service(task.service)
+            .is_some_and(|service| service.spec.mode.replicas() == Some(1))
 }
 
 /// Whether tasks may have data on their node that another node lacks. A move that nobody needs leaves them alone.
@@ -138,5 +163,5 @@ pub(super) fn writes(state: &State, task: &Task) -> bool {
     spec.is_some_and(|spec| {
         let mut mounts = spec.container.mounts.iter();
         spec.fenced || mounts.any(|mount| !mount.read_only && outlives(mount))
-    })
+    }) || has_anonymous_data(state, task)
 }

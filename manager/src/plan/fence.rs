@@ -2,18 +2,29 @@
 //!
 //! A fenced task runs only while it holds a lease, and gets its first once all earlier tasks of its slot have ended. A
 //! task whose node cannot report that is ended here: its leases are revoked, and the last one is waited out.
+//!
+//! The only writer of a share gets a lease without asking. Other nodes prolong it while at least half of all have no leader, so
+//! it has certainly expired only once the leader has had more than half of them for as long as it lasts.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::Feature;
+use skep_proto::node::{Availability, Node};
 use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
 
 use super::draft::Draft;
+use super::{SessionState, data, node_loss};
 use crate::state::{Change, State};
 
 /// How long the last lease is waited for. The margin covers clocks that differ in rate, and the kill itself.
 pub const WAIT: Duration = LEASE.saturating_add(Duration::from_secs(2));
+
+/// The smallest cluster in which more than half of the nodes are left after the loss of one.
+const MIN_NODES: usize = 3;
+/// How often the leader looks whether it has enough witnesses.
+const WITNESS_CHECK: Duration = Duration::from_secs(1);
 
 const WAITING: &str = "its node is unreachable; waiting for its lease to expire";
 const EXPIRED: &str = "its node was unreachable until its lease expired";
@@ -21,7 +32,67 @@ const EXPIRED: &str = "its node was unreachable until its lease expired";
 /// Whether a task runs only under a lease.
 pub fn is_fenced(state: &State, task: &Task) -> bool {
     let spec = state.template(task.service, task.template);
+    spec.is_some_and(|spec| {
+        spec.fenced || !spec.container.mounts.is_empty() && is_leased(state, task)
+    })
+}
+
+fn is_spec_fenced(state: &State, task: &Task) -> bool {
+    let spec = state.template(task.service, task.template);
     spec.is_some_and(|spec| spec.fenced)
+}
+
+fn is_leased(state: &State, task: &Task) -> bool {
+    state.task_condition(task.id, &task.status).is_leased
+}
+
+/// Returns the nodes that can prolong the lease of a share's writer.
+pub(crate) fn witnesses(state: &State) -> impl Iterator<Item = &Arc<Node>> {
+    state.nodes().filter(|node| {
+        Feature::SlotData.is_at(node.description.level) && node.listen_addr().is_some()
+    })
+}
+
+/// Whether a task is to get a lease although its spec is not fenced.
+pub(crate) fn needs_lease(state: &State, task: &Task) -> bool {
+    let Some(spec) = state.template(task.service, task.template) else {
+        return false;
+    };
+    if spec.fenced || spec.container.mounts.is_empty() {
+        return false;
+    }
+    // A task with a local volume fails over nowhere. With fewer nodes, no majority is left to replace one.
+    let can_fail_over = || !spec.is_stateful() || data::is_disposable(state, task);
+    let has_majority = || witnesses(state).nth(MIN_NODES.saturating_sub(1)).is_some();
+    is_leased(state, task)
+        || data::share_of(state, task).is_some() && can_fail_over() && has_majority()
+}
+
+/// Returns why no successor may start while the node of `task` is down, if so: it may still write to a share.
+pub(super) fn holds_back<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
+    let node = state.node(task.node?)?;
+    let is_given_up =
+        node.spec.availability == Availability::Drain || data::is_disposable(state, task);
+    let may_run = state.is_down(node.id) && !task.status.state.ended();
+    let spec = state.template(task.service, task.template)?;
+    data::share_of(state, task).filter(|_| may_run && !is_given_up && !spec.fenced)
+}
+
+/// Whether the leader has had sessions with more than half of the nodes for a whole lease. None of them has prolonged one.
+fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
+    // The silent node does not know those that have joined since.
+    let away_ms =
+        u64::try_from(draft.now.since(silent.status.since).as_millis()).unwrap_or(u64::MAX);
+    let lost_at = draft.wall.unix_millis().saturating_sub(away_ms);
+    let known = witnesses(&draft.state)
+        .filter(|node| node.created.unix_millis() <= lost_at || node.id == silent.id);
+
+    let (steady, others): (Vec<_>, Vec<_>) = known.partition(|node| {
+        let seen = draft.seen.nodes.get(&node.id);
+        node.id != silent.id
+            && seen.is_some_and(|seen| seen.session == SessionState::Open && seen.is_steady)
+    });
+    steady.len() > others.len()
 }
 
 /// Whether `node` may run `task` for another [`LEASE`]. `state` must be from a linearizable read that began after the
@@ -79,12 +150,28 @@ pub(super) fn end_expired(draft: &mut Draft<'_>) {
     // Cluster time may jump forward with a new leader, so each leader waits by its own clock.
     let earliest = draft.seen.leading_since.after(WAIT);
     let revoked = draft.state.revoked();
-    let revoked: Vec<_> = revoked
-        .filter_map(|it| Some((it.id, it.lease_end?.max(earliest))))
-        .collect();
-    for (task, at) in revoked {
+    for revoked in Vec::from_iter(revoked.cloned()) {
+        let (task, mut at) = (
+            revoked.id,
+            revoked.lease_end.unwrap_or(earliest).max(earliest),
+        );
+        let silent =
+            holds_back(&draft.state, &revoked).and_then(|_| draft.state.node(revoked.node?));
+        if silent.is_some() {
+            // A session counts as open for this long after its last heartbeat.
+            at = at.after(node_loss::period(&draft.state));
+        }
+
         if at > draft.now {
             draft.wake(at);
+        } else if silent.is_some_and(|silent| !has_witnesses(draft, silent)) {
+            draft.wake(draft.now.after(WITNESS_CHECK));
+        } else if !is_spec_fenced(&draft.state, &revoked)
+            && revoked
+                .node
+                .is_some_and(|node| !is_unreachable(&draft.state, node))
+        {
+            // Its node is back, may have prolonged the lease until now, and reports the end itself.
         } else if !draft.full_for(task) {
             let mut status = TaskStatus::of(TaskState::Orphaned, draft.wall);
             EXPIRED.clone_into(&mut status.error);

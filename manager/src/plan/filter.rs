@@ -95,6 +95,7 @@ impl Unfit {
             Self::Volume(volume) => format!("sticky volume {volume} missing"),
             Self::VolumeMoving(volume) => format!("volume {volume} is being moved"),
             Self::VolumeMoved(volume) => format!("old copy of volume {volume}"),
+            Self::Share(path) if path.starts_with('/') => format!("share at {path} missing"),
             Self::Share(volume) => format!("shared volume {volume} missing"),
             Self::Driver(plugin) => format!("volume plugin {plugin} missing"),
             Self::OtherDriver(volume) => format!("volume {volume} has the local driver"),

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use skep_proto::cluster::Cluster;
 use skep_proto::level::{KNOWN, MINIMUM, MINIMUM_VERSION};
 use skep_proto::node::Node;
-use skep_proto::option::VolumeLoss;
 
 use super::draft::Draft;
 use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation};
@@ -61,8 +60,7 @@ pub fn upgrade(state: &State) -> Option<LogEntry> {
 
 /// Returns the operations that go with raising the level of `state` to a supported one.
 pub(crate) fn migrations(state: &State) -> Vec<Operation> {
-    // A new cluster records its volumes from the start, so this one keeps its behaviour when a node is lost.
-    let enable = VolumeOperation::Enable(Some(VolumeLoss::Empty));
+    let enable = VolumeOperation::Enable(None);
     Vec::from_iter((!state.records_volumes()).then(|| enable.into()))
 }
 

@@ -30,6 +30,8 @@ pub struct Liveness {
 pub struct NodeLiveness {
     /// Its session.
     pub session: SessionState,
+    /// That session has lasted for longer than a lease, also if its last heartbeat is about to be overdue.
+    pub is_steady: bool,
     /// The revision that it has programmed, for each network.
     pub acknowledged: BTreeMap<NetworkId, u64>,
     /// Manifest digests of the complete images on the node. Shared, because every pass gets those of all nodes.

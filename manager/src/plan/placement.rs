@@ -24,7 +24,7 @@ use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volumes::{self, Placement};
 use super::{bind_mounts, predecessors, preempt, silent_peers, update, volume_move};
-use crate::state::{Change, FAILURES_KEPT, Load, State, slot_volumes};
+use crate::state::{Change, FAILURES_KEPT, Load, State};
 
 /// How long a service's failures on a node count against it.
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
@@ -153,8 +153,12 @@ fn awaits_predecessor(draft: &mut Draft<'_>, spec: &TaskSpec, id: TaskId) -> boo
 /// any node will do.
 fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id: TaskId) -> bool {
     let state = &draft.state;
-    let has_data = slot_volumes::written_names(spec).next().is_some()
-        || spec.container.written_paths().next().is_some();
+    let has_data = spec
+        .container
+        .mounts
+        .iter()
+        .any(|mount| mount.data_source().is_some())
+        || state.uses_anonymous_volumes(service);
     if service.rebalance.is_none() && !has_data {
         return false;
     }
@@ -192,15 +196,8 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
             },
         }
     });
-    let with_bind_mount = || {
-        awaited = bind_mounts::awaited_until(draft, spec, &task);
-        if awaited.is_some() {
-            return Some(Err(
-                "waiting for the node with its bind mount to return".to_owned()
-            ));
-        }
-        Some(bind_mounts::place(draft, service, spec, &task)?.map_err(explain))
-    };
+    let with_bind_mount =
+        || Some(bind_mounts::place(draft, service, spec, &task)?.map_err(explain));
     let Some(place) = place.or_else(with_bind_mount) else {
         return false;
     };

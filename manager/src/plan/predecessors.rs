@@ -1,4 +1,4 @@
-//! Keeps a new slot waiting while a removed service still writes to data that nodes may share. Pure.
+//! Keeps a task waiting while a removed service, or its predecessor on a silent node, may write to data that nodes share. Pure.
 //!
 //! A node holds a task back only for the writers that it runs itself. After `service rm` and a new `create`, the successor
 //! may be placed on another node with the same share.
@@ -14,6 +14,10 @@ pub(super) fn wait_reason(state: &State, spec: &TaskSpec, task: &Task) -> Option
         return None;
     }
     if let Some(reason) = super::runs::wait_reason(state, task) {
+        return Some(reason);
+    }
+
+    if let Some(reason) = silent_writer(state, task) {
         return Some(reason);
     }
 
@@ -33,6 +37,19 @@ pub(super) fn wait_reason(state: &State, spec: &TaskSpec, task: &Task) -> Option
         Some(format!(
             "waiting for {}.{}.{} to stop writing to {data}",
             service.spec.name, writer.slot, writer.id
+        ))
+    })
+}
+
+/// Says that an earlier task of the slot may still write to a share on a node that is down.
+fn silent_writer(state: &State, task: &Task) -> Option<String> {
+    let mut earlier = state.tasks_in(task.service, task.slot);
+    earlier.find_map(|other| {
+        let share = super::fence::holds_back(state, other)?;
+        let (host, node) = (state.host(other.node?), state.node_reference(other.node?));
+        Some(format!(
+            "waiting until {host}, which is down, has certainly stopped writing to {share}; if that machine is off: skep node \
+             drain --force {node}"
         ))
     })
 }

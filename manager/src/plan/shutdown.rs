@@ -46,7 +46,7 @@ pub(super) fn awaited_node(
     let placed = slot.filter(|it| it.node.is_some() && it.desired < TaskState::Remove);
     let last = placed.max_by_key(|it| (it.created, it.id))?;
     let node = state.node(last.node.filter(|it| draft.shutting_down.contains(it))?)?;
-    let waits = stateful::wait_for_data(state, task) > Some(node_loss::period(state));
+    let waits = stateful::lost_after(state, task) > Some(node_loss::period(state));
     if !waits && stateful::end_of_turn(state, task, node.id).is_none() {
         return None;
     }

@@ -40,15 +40,6 @@ pub(crate) fn replaced_after(state: &State, task: &Task) -> Option<Duration> {
     })
 }
 
-/// How long the slot of a task waits for a node that is away, instead of going on without its data.
-pub(super) fn wait_for_data(state: &State, task: &Task) -> Option<Duration> {
-    if data::has_directory(state, task) {
-        replaced_after(state, task)
-    } else {
-        lost_after(state, task)
-    }
-}
-
 /// Returns until when a task with data waits for a node that was stopped in its turn. A slow reboot is no loss.
 pub(super) fn end_of_turn(state: &State, task: &Task, node: NodeId) -> Option<ClusterTime> {
     let deadline = state.expected_back(node)?;
@@ -96,14 +87,18 @@ fn must_run_alone(state: &State, task: &Task) -> bool {
     ) else {
         return false;
     };
-    let is_single_writer = service.spec.is_single_writer(spec);
+    let has_written =
+        || !data::of(state, task, false).is_empty() || data::share_of(state, task).is_some();
+    let is_single_writer = (service.spec.is_single_writer(spec)
+        || data::has_anonymous_data(state, task))
+        && has_written();
     let forbids_overlap = service
         .spec
         .scheduled_job()
         .is_some_and(|job| job.overlap(service.spec.mode) == Overlap::Forbid);
 
     // The lease of a fenced task ends it before its replacement starts.
-    !spec.fenced && (is_single_writer || forbids_overlap)
+    !super::fence::is_fenced(state, task) && (is_single_writer || forbids_overlap)
 }
 
 /// Whether a node may have a local volume of this spec.
@@ -178,7 +173,7 @@ pub(super) fn awaited_until(
     if !(could_run && state.is_down(node.id)) {
         return None;
     }
-    let lost = wait_for_data(state, task).map(|wait| {
+    let lost = lost_after(state, task).map(|wait| {
         node.status
             .since
             .after(wait.saturating_sub(node_loss::period(state)))

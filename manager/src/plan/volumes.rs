@@ -1,15 +1,16 @@
-//! Keeps tasks with their local volumes, by the records in the state. Pure.
+//! Keeps tasks with their data, by the records in the state. Pure.
 //!
 //! `home` finds the node with a slot's data, `placement` decides what a pending task does about it, `changes` checks a
-//! new spec against it, and `writers` limits who writes to a copy.
+//! new spec against it, `writers` limits who writes to a copy, and `readers` sends those who read it to its writer.
 
 mod changes;
 mod home;
 mod placement;
 mod plugins;
+mod readers;
 mod writers;
 
-use skep_proto::drill::ALLOW_EMPTY_VOLUMES;
+use skep_proto::backup::is_bind;
 use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, MountSource, TaskSpec};
@@ -19,12 +20,12 @@ use skep_proto::time::ClusterTime;
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{State, VolumeUser};
 
-pub use changes::check_update;
-pub(crate) use changes::{bind_mount_forgotten, empty_namesake, left_behind, obstacle, warnings};
+pub use changes::{Conflict, check_new, check_update};
+pub(crate) use changes::{empty_namesake, left_behind, obstacle, warnings};
 pub(crate) use home::Home;
 pub(super) use home::{has_record, node_of};
 pub(super) use placement::{Placement, Wait, place, unfit};
-pub(crate) use placement::{is_live, waiting, waits_for};
+pub(crate) use placement::{is_live, is_with_silent_node, waiting, waits_for};
 pub(super) use plugins::lacks_driver;
 pub(crate) use plugins::{check_removal, uses_plugin};
 pub(super) use writers::{end_second_writer, forbids_overlap};
@@ -41,13 +42,11 @@ pub(crate) struct Subject<'a> {
     pub(crate) since: ClusterTime,
 }
 
-/// What happens to a task whose node is lost, and who said so.
+/// What happens to a task whose node is lost.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Policy {
     Wait,
-    /// It follows from another setting.
-    ImpliedEmpty,
-    /// The service declares that its data is disposable.
+    /// A user has declared its data disposable, or it has none that is awaited.
     Empty,
 }
 
@@ -68,7 +67,7 @@ impl<'a> Subject<'a> {
         slot: Slot,
     ) -> Option<Self> {
         let spec = service.templates.get(&template)?;
-        let volumes = slot_volumes::owned(service, (template, spec), slot);
+        let volumes = slot_volumes::owned(state, service, (template, spec), slot);
         (!volumes.is_empty()).then(|| Self {
             state,
             service,
@@ -115,31 +114,31 @@ impl<'a> Subject<'a> {
     }
 
     pub(crate) fn policy(&self) -> Policy {
-        let spec = &self.service.spec;
-        let allows_empty = spec
-            .labels
-            .get(ALLOW_EMPTY_VOLUMES)
-            .is_some_and(|it| it == "true");
-        let has_own_data = |volume: &SlotVolume| {
-            let recorded = self
-                .state
-                .volume(&volume.name)
-                .and_then(|it| it.users.get(&self.user));
-            // Users may have other means to keep a directory in sync, so only an explicit setting makes a task wait for it.
-            !volume.directory && (volume.exclusive || recorded.is_some_and(|it| it.exclusive))
-        };
-        let of_cluster = self.state.volume_settings().and_then(|it| it.on_loss);
-        match (spec.options().on_volume_loss, of_cluster) {
+        let of_cluster = self
+            .state
+            .volume_settings()
+            .and_then(|settings| settings.on_loss);
+        match self.service.spec.options().on_volume_loss {
             // A migration on an empty volume would let the update go on.
             _ if self.parent().is_some() => Policy::Wait,
-            (Some(VolumeLoss::Empty), _) => Policy::Empty,
-            (Some(_), _) => Policy::Wait,
-            _ if self.is_sticky() => Policy::Wait,
-            _ if spec.lost_after.is_some() || allows_empty => Policy::ImpliedEmpty,
-            (_, Some(VolumeLoss::Empty)) => Policy::ImpliedEmpty,
-            (_, None) if !self.volumes.iter().any(has_own_data) => Policy::ImpliedEmpty,
-            _ => Policy::Wait,
+            Some(VolumeLoss::Empty) => Policy::Empty,
+            Some(VolumeLoss::Wait) => Policy::Wait,
+            None if self.is_sticky() => Policy::Wait,
+            None if of_cluster == Some(VolumeLoss::Empty) => Policy::Empty,
+            None if self.own_bindings().next().is_some() && !self.has_awaited_data() => {
+                Policy::Empty
+            }
+            None => Policy::Wait,
         }
+    }
+
+    fn is_awaited(&self, name: &str) -> bool {
+        let mut volumes = self.volumes.iter();
+        volumes.any(|volume| volume.name == name && volume.is_awaited())
+    }
+
+    fn has_awaited_data(&self) -> bool {
+        self.own_bindings().any(|(name, ..)| self.is_awaited(name))
     }
 
     /// Returns the start of the `volume use` command for this slot's copy of a volume.
@@ -159,6 +158,16 @@ impl<'a> Subject<'a> {
     }
 }
 
+/// Returns what messages call a volume or a bind mount.
+pub(crate) fn described(name: &str) -> String {
+    let kind = if is_bind(name) {
+        "the bind mount"
+    } else {
+        "volume"
+    };
+    format!("{kind} {name}")
+}
+
 /// Whether a service has been scaled down to fewer slots than this one. At 0 it is only stopped, and keeps them all.
 pub(super) fn is_surplus(service: &Service, slot: Slot) -> bool {
     matches!((service.spec.mode, slot), (Mode::Replicated { replicas }, Slot::Replica(number)) if (1..number).contains(&replicas))
@@ -166,14 +175,20 @@ pub(super) fn is_surplus(service: &Service, slot: Slot) -> bool {
 
 /// Returns what happens to a user when the node of this volume is lost, or `None` if it does not mount it any more.
 pub(crate) fn on_loss(state: &State, user: &VolumeUser, name: &str) -> Option<VolumeLoss> {
-    let subject = Subject::of_slot(state, state.service_named(&user.service)?, user.slot)?;
-    if is_surplus(subject.service, user.slot) {
+    // Of a global service, only the anonymous volumes have users.
+    let service = state.service_named(&user.service)?;
+    let subject = Subject::of_any_slot(state, service, service.template, user.slot)?;
+    let is_anonymous = state
+        .volume(name)
+        .is_some_and(|volume| volume.anonymous.is_some());
+    if matches!(user.slot, Slot::Node(_)) && !is_anonymous || is_surplus(subject.service, user.slot)
+    {
         return None;
     }
     subject.volumes.iter().find(|it| it.name == name)?;
     Some(match subject.policy() {
         Policy::Wait => VolumeLoss::Wait,
-        Policy::ImpliedEmpty | Policy::Empty => VolumeLoss::Empty,
+        Policy::Empty => VolumeLoss::Empty,
     })
 }
 

@@ -81,6 +81,12 @@ pub(crate) fn explain(state: &State, task: &Task, conditions: Conditions<'_>) ->
                 None => no_node(state, service, spec, task, conditions),
             }
         }
+        None if let Some(spec) = spec
+            && volumes::is_with_silent_node(state, task)
+            && let Some(Placement::Wait(wait)) = volumes::place(state, task, None, now) =>
+        {
+            for_volume(state, (service, spec), task, wait)
+        }
         None => Explanation {
             reason: other_reason(state, service, task, conditions),
             ..Explanation::default()

@@ -12,6 +12,24 @@ const CRITICAL_AFTER_MS: u64 = 24 * 3_600_000;
 
 pub(super) fn examine(report: &mut Report<'_>) {
     let state = report.state;
+    if let Some(settings) = state
+        .backup_settings()
+        .filter(|settings| settings.is_read_only)
+    {
+        let cause = "the cluster was rebuilt from a backup, and makes no backups until it takes the repository over";
+        report
+            .add(
+                kind::BACKUPS_READ_ONLY,
+                Subject::Named("repository", &settings.repository),
+                cause,
+            )
+            .advise(
+                "unless this is a rehearsal beside the original cluster",
+                "skep backup config --take-over",
+            );
+        return;
+    }
+
     // A user has seen the result of a backup without a schedule.
     let scheduled = state
         .backup_records()

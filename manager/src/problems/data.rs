@@ -1,6 +1,7 @@
 //! The rules for tasks that run without their data. They read the records of the copies, so it does not matter how a task
 //! has come to its node. Pure.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
@@ -9,19 +10,50 @@ use skep_proto::service::Service;
 use skep_proto::task::Task;
 
 use super::kind;
-use super::report::{Report, Subject, node_reference};
+use super::report::{Report, Subject, node_reference, time_between};
 use super::services::task_name;
 use super::slots::SlotTasks;
-use crate::state::{State, VolumeUser};
+use crate::state::{State, VolumeUser, slot_volumes};
 
 /// By then the node has said whether a new copy is a share.
 const CHECK_GRACE: Duration = Duration::from_secs(5);
+/// The copies whose age one problem states.
+const MAX_COPIES: usize = 5;
 
 pub(super) fn examine(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     left_data(report, service, slots);
     if service.spec.options().on_volume_loss != Some(VolumeLoss::Empty) {
         apart_from_writer(report, service, slots);
     }
+}
+
+/// Says how old the other copies and the last backup of a waiting task's data are, as the end of a sentence.
+pub(super) fn ages(report: &Report<'_>, service: &Service, task: &Task) -> String {
+    let (state, wall) = (report.state, report.facts.wall);
+    let mut parts = BTreeSet::new();
+    for volume in slot_volumes::owned(
+        state,
+        service,
+        (service.template, &service.spec.task),
+        task.slot,
+    ) {
+        let copies = state
+            .volume(&volume.name)
+            .into_iter()
+            .flat_map(|record| &record.copies);
+        for (node, copy) in copies.filter(|(_, copy)| copy.outdated) {
+            let age = copy.last_use.map_or_else(
+                || "of unknown age".to_owned(),
+                |at| format!("{} old", time_between(at, wall)),
+            );
+            parts.insert(format!("; the copy on {} is {age}", state.host(*node)));
+        }
+    }
+
+    let record = state.backup_records().get(&service.spec.name);
+    let backup = record.and_then(|record| record.last_success);
+    let backup = backup.map(|at| format!("; the last backup is {} old", time_between(at, wall)));
+    parts.into_iter().take(MAX_COPIES).chain(backup).collect()
 }
 
 /// Reports a slot that went on with an empty volume. Both remedies give up data, so neither is the problem's command.
@@ -53,7 +85,14 @@ fn left_data(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]
             "skep volume use {volume} --service {user} --node {node}"
         ))
     };
-    let mut cause = format!("{user} went on without the data of its volume {volume}");
+    let mut cause = format!(
+        "{user} went on without the data of its {} {volume}",
+        if volume.starts_with('/') {
+            "bind mount"
+        } else {
+            "volume"
+        }
+    );
     let mut advice = Vec::new();
     if let Some(host) = state.data_left_by(&user, volume) {
         cause += &format!(", which is on {host}");

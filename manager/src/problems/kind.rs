@@ -58,6 +58,7 @@ kinds! {
     ROOT_CA_EXPIRY = "root-ca-expiry",
     TOKEN_EXPIRY = "token-expiry",
     MIXED_VERSIONS = "mixed-versions",
+    BACKUPS_READ_ONLY = "backups-read-only",
     BACKUP_FAILED = "backup-failed",
     BACKUP_OVERDUE = "backup-overdue",
     BACKUP_CHECK_FAILED = "backup-check-failed",

@@ -138,7 +138,10 @@ impl<'a> Examiner<'a> {
         };
         match task.node {
             None => self.volume_waits.get_or_init(all).contains(&task.id),
-            Some(_) => self.state.volume_delay(task).is_some(),
+            Some(_) => {
+                self.state.volume_delay(task).is_some()
+                    || volumes::is_with_silent_node(self.state, task)
+            }
         }
     }
 }
@@ -259,10 +262,13 @@ fn not_running(
         &explanation.reason
     };
     let counts = task_counts(state, service);
-    let cause = format!(
+    let mut cause = format!(
         "{} of {} tasks run; {name}: {reason}",
         counts.running, counts.desired
     );
+    if kind == kind::VOLUME_WAIT {
+        cause += &super::data::ages(report, service, task);
+    }
 
     let (advice, command) = first_command(&explanation.changes).unwrap_or_else(|| {
         if task.status.state.ended() {

@@ -53,6 +53,7 @@ pub(crate) fn write_settings(settings: &Settings) -> wire::BackupSettings {
         memory_bytes: Some(settings.memory_bytes),
         io_bytes_per_second: Some(settings.io_bytes_per_second),
         append_only: settings.is_append_only.then_some(true),
+        read_only: settings.is_read_only.then_some(true),
         cacert_secret: Some(settings.cacert_secret.clone()).filter(|name| !name.is_empty()),
         check_schedule: Some(settings.check_schedule.clone())
             .filter(|text| *text != Settings::default().check_schedule),
@@ -70,6 +71,7 @@ pub(crate) fn read_settings(from: wire::BackupSettings, old: Settings) -> Settin
         memory_bytes: from.memory_bytes.unwrap_or(old.memory_bytes),
         io_bytes_per_second: from.io_bytes_per_second.unwrap_or(old.io_bytes_per_second),
         is_append_only: from.append_only.unwrap_or(old.is_append_only),
+        is_read_only: from.read_only.unwrap_or(old.is_read_only),
         cacert_secret: from.cacert_secret.unwrap_or(old.cacert_secret),
         check_schedule: from.check_schedule.unwrap_or(old.check_schedule),
     }

@@ -10,7 +10,7 @@ use skep_proto::wire::{self, WireError, WireId, id, message};
 use super::stored;
 use super::stored::volume_operation::Kind;
 use crate::state::volumes::{
-    Binding, Mount, Presence, Restore, Volume, VolumeCopy, VolumeSettings,
+    Anonymous, Binding, Mount, Presence, Restore, Volume, VolumeCopy, VolumeSettings,
 };
 use crate::state::{CopyReport, VolumeOperation, VolumeUser};
 
@@ -56,6 +56,7 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> stored::VolumeOper
             node: node.to_bytes(),
             names: names.clone(),
         }),
+        VolumeOperation::TaskData(task, data) => Kind::TaskData(wire::TaskData::new(*task, data)),
         VolumeOperation::Resume => Kind::Resume(stored::Empty {}),
         VolumeOperation::SetAside {
             name,
@@ -119,6 +120,10 @@ pub(super) fn read_operation(from: stored::VolumeOperation) -> Result<VolumeOper
                 node: id(&record.node, "vanished.node")?,
                 names: record.names,
             },
+            Kind::TaskData(record) => {
+                let (task, data) = record.try_into()?;
+                VolumeOperation::TaskData(task, data)
+            }
             Kind::Resume(_) => VolumeOperation::Resume,
             Kind::SetAside(it) => VolumeOperation::SetAside {
                 node: id(&it.node, "set_aside.node")?,
@@ -257,6 +262,7 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> stored::Volume {
             binding: Some(write_binding(user, &mount.binding)),
             binds: mount.binds,
             started: mount.started,
+            unwritten: mount.is_unwritten,
         });
     stored::Volume {
         name: name.to_owned(),
@@ -267,11 +273,25 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> stored::Volume {
             .map(|(user, it)| write_binding(user, it))
             .collect(),
         mounts: mounts.collect(),
+        anonymous: volume
+            .anonymous
+            .as_ref()
+            .map(|anonymous| stored::AnonymousVolume {
+                target: anonymous.target.clone(),
+                written: anonymous.written,
+            }),
     }
 }
 
 pub(super) fn read_volume(from: stored::Volume) -> Result<(String, Arc<Volume>), WireError> {
-    let mut volume = Volume::default();
+    let anonymous = from.anonymous.map(|record| Anonymous {
+        target: record.target,
+        written: record.written,
+    });
+    let mut volume = Volume {
+        anonymous,
+        ..Volume::default()
+    };
     for it in from.copies {
         let copy = VolumeCopy {
             presence: match stored::Presence::try_from(it.presence) {
@@ -307,6 +327,7 @@ pub(super) fn read_volume(from: stored::Volume) -> Result<(String, Arc<Volume>),
             binding,
             binds: it.binds,
             started: it.started,
+            is_unwritten: it.unwritten,
         };
         volume
             .mounts

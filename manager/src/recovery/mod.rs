@@ -68,7 +68,15 @@ pub async fn restore(
 ) -> Result<Vault, RecoveryError> {
     let lock = backup.cluster().map(Autolock::from).unwrap_or_default();
     let vault = Vault::open(directory, &lock)?;
-    seed(directory, backup.published, vault.clone(), survivor).await?;
+    let operations = Vec::from_iter(backup.published.state.stop_backups());
+    seed(
+        directory,
+        backup.published,
+        vault.clone(),
+        survivor,
+        operations,
+    )
+    .await?;
     Ok(vault)
 }
 
@@ -96,7 +104,7 @@ pub async fn force(
     remove_staging(directory)?;
     let next = staging_dir(directory);
     let vault = vault.beside(&next)?;
-    seed(&next, published, vault, survivor).await?;
+    seed(&next, published, vault, survivor, Vec::new()).await?;
     let exchanged = rustix::fs::renameat_with(
         rustix::fs::CWD,
         &next,
@@ -137,12 +145,14 @@ async fn seed(
     published: Published<State>,
     vault: Vault,
     survivor: Survivor,
+    operations: Vec<crate::state::Operation>,
 ) -> Result<(), RecoveryError> {
     let Published { mut state, applied } = published;
     let (raft, address) = (survivor.raft, survivor.address);
-    let entry = survivor
+    let mut entry = survivor
         .entry(&state, wall_time())
         .ok_or(RecoveryError::NoCluster)?;
+    entry.operations.extend(operations);
     // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.
     let unused = entry
         .entry

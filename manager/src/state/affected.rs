@@ -46,6 +46,7 @@ impl State {
             && self.services_concern_few(before, &mut nodes)
             && self.networks_concern_few(before, &mut nodes)
             && self.tasks_concern_few(before, &mut nodes);
+        self.add_nodes_with_new_leases(before, &mut nodes);
         if few {
             AffectedNodes::Only(nodes)
         } else {
@@ -110,6 +111,17 @@ impl State {
             )
         };
         let carries = |id| self.tasks_on(id).next().is_some();
+        // The only writer of a share gets the addresses of all nodes that can prolong its lease.
+        let as_witness = |node: &Node| (node.listen_addr(), node.description.level);
+        let witnesses_alike = before.nodes.diff(&self.nodes).all(|change| {
+            matches!(change, DiffItem::Update { old, new } if as_witness(old.1) == as_witness(new.1))
+        });
+        if !witnesses_alike {
+            let writers = self.services().filter(|service| has_mounts(service));
+            let tasks = writers.flat_map(|service| self.tasks_of(service.id));
+            nodes.extend(tasks.filter_map(|task| task.node));
+        }
+
         for change in before.nodes.diff(&self.nodes) {
             let (id, few) = match change {
                 DiffItem::Add(id, node) | DiffItem::Remove(id, node) => {
@@ -137,6 +149,21 @@ impl State {
             DiffItem::Add(id, _) | DiffItem::Remove(id, _) => !carries(*id),
             DiffItem::Update { .. } => false,
         })
+    }
+
+    /// A task that has a lease keeps needing one.
+    fn add_nodes_with_new_leases(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) {
+        for change in before.task_conditions.diff(&self.task_conditions) {
+            if let DiffItem::Add(task, condition)
+            | DiffItem::Update {
+                new: (task, condition),
+                ..
+            } = change
+                && condition.is_leased
+            {
+                nodes.extend(self.task(*task).and_then(|task| task.node));
+            }
+        }
     }
 
     /// A service change affects the nodes that run its tasks, or all nodes if its published ports change or it may use
@@ -243,6 +270,13 @@ fn same_assignment(old: &Service, new: &Service) -> bool {
         && old.templates == new.templates
         && old.logins == new.logins
         && old.spec.options().volume_writers == new.spec.options().volume_writers
+        && old.spec.options().on_volume_loss == new.spec.options().on_volume_loss
+        && (old.spec.mode == new.spec.mode || !has_mounts(new))
+}
+
+fn has_mounts(service: &Service) -> bool {
+    let mut templates = service.templates.values();
+    templates.any(|spec| !spec.container.mounts.is_empty())
 }
 
 /// Returns the requested and allocated ports, or `None` if the service holds none.

@@ -46,6 +46,8 @@ pub(crate) struct Settings {
     pub(crate) memory_bytes: u64,
     pub(crate) io_bytes_per_second: u64,
     pub(crate) is_append_only: bool,
+    /// The cluster was rebuilt from a backup, and the original may still use the repository.
+    pub(crate) is_read_only: bool,
     /// The name of a secret; empty for the CAs of the system.
     pub(crate) cacert_secret: String,
     pub(crate) check_schedule: String,
@@ -62,6 +64,7 @@ impl Default for Settings {
             memory_bytes: backup::DEFAULT_MEMORY_BYTES,
             io_bytes_per_second: backup::DEFAULT_IO_BYTES_PER_SECOND,
             is_append_only: false,
+            is_read_only: false,
             cacert_secret: String::new(),
             // Not at midnight, when daily backups run.
             check_schedule: "30 3 * * *".to_owned(),
@@ -393,6 +396,21 @@ impl State {
                 && restore.sources.contains_key(name)
         });
         found.map(|restore| &**restore)
+    }
+
+    /// Whether the cluster may only read its repository.
+    pub(crate) fn backups_are_read_only(&self) -> bool {
+        self.backup_settings()
+            .is_some_and(|settings| settings.is_read_only)
+    }
+
+    /// Returns the operation that keeps a state from a backup from changing its repository. It may be a rehearsal.
+    pub(crate) fn stop_backups(&self) -> Option<Operation> {
+        let settings = Settings {
+            is_read_only: true,
+            ..self.backup_settings()?.clone()
+        };
+        Some(Edit::Settings(Some(Arc::new(settings))).into())
     }
 
     /// Returns the operations that end the restores which a recovered state would repeat, long after a user asked for them.

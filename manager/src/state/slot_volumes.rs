@@ -1,35 +1,56 @@
-//! The named local volumes that a slot mounts, under the names that its node gives them. Pure.
+//! The data of a slot: its volumes and directories, under the names that its node gives them. Pure.
+//!
+//! [`owned`] is the one definition. Placement, drains, updates, backups and the list of copies all follow from it.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use skep_proto::assignment::AssignedTask;
+use skep_proto::backup::is_bind;
 use skep_proto::expand::{self, TemplateContext, TemplateInputs};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::level::Feature;
 use skep_proto::node::Node;
-use skep_proto::option::ServiceLabels;
+use skep_proto::option::{ServiceLabels, VolumeLoss};
 use skep_proto::service::Service;
 use skep_proto::spec::{ContainerSpec, Mode, Mount, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::validate;
 use skep_proto::volume_move::MovePhase;
 
-use super::State;
+use super::{State, VolumeUser};
 
-/// A named volume that may have its data on the node of its task.
+/// A volume or bind mount that may have its data on the node of its task.
 #[derive(Clone, Debug)]
 pub(crate) struct SlotVolume {
-    /// Its name, with templates expanded.
+    /// Its name, or the path of a bind mount, with templates expanded.
     pub(crate) name: String,
     /// The plugin that its mount names.
     pub(crate) plugin: Option<String>,
     /// Its mount binds a directory.
     pub(crate) directory: bool,
+    /// The target of an anonymous volume.
+    pub(crate) anonymous: Option<String>,
     pub(crate) writable: bool,
     /// The next task of the slot uses the same name, on any node.
     pub(crate) portable: bool,
     /// No other slot of the service uses the name. Replicas that share one each have the volume of their node.
     pub(crate) exclusive: bool,
+}
+
+impl SlotVolume {
+    /// Whether a slot that has used it waits for its node by default. Replicas do not wait for what they only read, nor for
+    /// their anonymous volumes, which are mostly caches.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.exclusive || self.writable && self.anonymous.is_none()
+    }
+}
+
+/// Returns the name of a volume, or the path of a writable bind mount.
+fn source_in(mount: &Mount) -> Option<&str> {
+    let path = || mount.data_path().filter(|_| !mount.read_only);
+    name_in(mount).map(String::as_str).or_else(path)
 }
 
 fn name_in(mount: &Mount) -> Option<&String> {
@@ -70,7 +91,7 @@ struct Subject<'a> {
 impl Subject<'_> {
     /// Expands the name of a mount as the worker does. Without a node, placeholders stand for it.
     fn expand(&self, mount: &Mount, node: Option<&Node>, task: TaskId) -> Option<String> {
-        name_in(&self.expand_mount(mount, node, task)?).cloned()
+        source_in(&self.expand_mount(mount, node, task)?).map(str::to_owned)
     }
 
     fn expand_mount(&self, mount: &Mount, node: Option<&Node>, task: TaskId) -> Option<Mount> {
@@ -96,6 +117,7 @@ impl Subject<'_> {
             auth: None,
             files: Vec::new(),
             surroundings: Some(Arc::new(inputs)),
+            data: None,
         };
         let expanded = TemplateContext::of(&assigned)?.container(&assigned.spec.container);
         expanded.ok()?.mounts.first().cloned()
@@ -110,16 +132,15 @@ impl Subject<'_> {
             return None;
         };
         let name = written.replace("{{.Task.Slot}}", &number.to_string());
-        validate::volume_name("source", &name)
-            .is_ok()
-            .then_some(name)
+        let is_expanded = is_bind(&name) && !name.contains("{{");
+        (is_expanded || validate::volume_name("source", &name).is_ok()).then_some(name)
     }
 
     fn volumes(&self, node: Option<&Node>, task: TaskId) -> Vec<SlotVolume> {
         let single = self.service.spec.mode.replicas().is_some_and(|it| it <= 1);
         let mounts = self.spec.container.mounts.iter();
         let volumes = mounts.filter_map(|mount| {
-            let written = name_in(mount)?;
+            let written = source_in(mount)?;
             let (name, portable) = match self.simple_name(written) {
                 None => {
                     let name = self.expand(mount, node, task)?;
@@ -135,7 +156,11 @@ impl Subject<'_> {
                     MountSource::Volume(volume) => volume.plugin().map(str::to_owned),
                     _ => None,
                 },
-                directory: matches!(&mount.source, MountSource::Volume(it) if it.binds_directory()),
+                directory: match &mount.source {
+                    MountSource::Volume(volume) => volume.binds_directory(),
+                    _ => true,
+                },
+                anonymous: None,
                 writable: !mount.read_only,
                 portable,
                 exclusive: single || expand::may_name_slot(written),
@@ -144,12 +169,64 @@ impl Subject<'_> {
         volumes.collect()
     }
 
-    /// Leaves out bound directories, which only the records keep a task with.
-    fn movable(&self, node: Option<&Node>, task: TaskId) -> Vec<SlotVolume> {
+    /// Returns the anonymous volumes that the slot has written to, and that its next task would get.
+    fn kept(&self, state: &State) -> Vec<SlotVolume> {
+        let mut kept = anonymous(state, self.service, self.spec, self.slot);
+        kept.retain(|volume| {
+            state
+                .volume(&volume.name)
+                .is_some_and(|record| !record.users.is_empty())
+        });
+        kept
+    }
+
+    /// Leaves out directories, which only the records keep a task with.
+    fn movable(&self, state: &State, node: Option<&Node>, task: TaskId) -> Vec<SlotVolume> {
         let mut volumes = self.volumes(node, task);
         volumes.retain(|it| !it.directory);
+        volumes.extend(self.kept(state));
         volumes
     }
+}
+
+/// Whether the anonymous volumes that a service's tasks write to stay with their slots.
+pub(crate) fn keeps_anonymous(service: &Service) -> bool {
+    !service.spec.mode.is_job() && service.spec.options().on_volume_loss != Some(VolumeLoss::Empty)
+}
+
+/// Returns the anonymous volumes of a slot, also those that its tasks have not written to yet, which come first.
+pub(crate) fn anonymous(
+    state: &State,
+    service: &Service,
+    spec: &TaskSpec,
+    slot: Slot,
+) -> Vec<SlotVolume> {
+    if !(state.has_anonymous_volumes() && keeps_anonymous(service)) {
+        return Vec::new();
+    }
+    let is_replaced = |target: &str| {
+        let mut mounts = spec.container.mounts.iter();
+        mounts.any(|mount| !mount.is_anonymous() && Path::new(&mount.target) == Path::new(target))
+    };
+
+    let user = VolumeUser::new(&service.spec.name, slot);
+    let mut found = Vec::from_iter(state.anonymous_volumes_of(&user));
+    found.retain(|(_, volume)| !is_replaced(&volume.target));
+    found.sort_by_key(|(_, volume)| volume.written);
+    let volumes = found.into_iter().map(|(name, volume)| SlotVolume {
+        name: name.clone(),
+        plugin: None,
+        directory: false,
+        anonymous: Some(volume.target.clone()),
+        writable: true,
+        portable: true,
+        exclusive: service
+            .spec
+            .mode
+            .replicas()
+            .is_some_and(|replicas| replicas <= 1),
+    });
+    volumes.collect()
 }
 
 /// Returns the volumes that a task mounts, or would mount, on a node.
@@ -164,19 +241,24 @@ pub(crate) fn of_task(state: &State, task: &Task, node: Option<&Node>) -> Vec<Sl
             spec,
             slot: task.slot,
         };
-        subject.movable(node, task.id)
+        subject.movable(state, node, task.id)
     })
 }
 
 /// Returns the volumes that the next task of a slot would mount on a node.
-pub(crate) fn of_slot(service: &Service, slot: Slot, node: &Node) -> Vec<SlotVolume> {
+pub(crate) fn of_slot(
+    state: &State,
+    service: &Service,
+    slot: Slot,
+    node: &Node,
+) -> Vec<SlotVolume> {
     let subject = Subject {
         service,
         template: service.template,
         spec: &service.spec.task,
         slot,
     };
-    subject.movable(Some(node), TaskId::new(0))
+    subject.movable(state, Some(node), TaskId::new(0))
 }
 
 /// Returns the name of the volume, or the path of the bind mount, that a mount would give the next task of a slot on a node.
@@ -204,8 +286,9 @@ pub(crate) fn source_of(
     source(&subject.expand_mount(mount, Some(node), TaskId::new(0))?)
 }
 
-/// Returns the volumes of a slot that managers keep a record of, each once. A name with a node or task template binds no slot.
+/// Returns the data of a slot, each volume and directory once. A name with a node or task template binds no slot.
 pub(crate) fn owned(
+    state: &State,
     service: &Service,
     (template, spec): (u64, &TaskSpec),
     slot: Slot,
@@ -217,7 +300,8 @@ pub(crate) fn owned(
         slot,
     };
     let mut volumes = subject.volumes(None, TaskId::new(0));
-    volumes.retain(|it| it.portable);
+    volumes.retain(|it| it.portable && (!is_bind(&it.name) || state.has(Feature::SlotData)));
+    volumes.extend(subject.kept(state));
     volumes.sort_by(|a, b| (&a.name, b.writable).cmp(&(&b.name, a.writable)));
     volumes.dedup_by(|a, b| a.name == b.name);
     let single_job = matches!(service.spec.mode, Mode::ReplicatedJob { total: 0 | 1, .. });
@@ -227,13 +311,22 @@ pub(crate) fn owned(
     volumes
 }
 
-/// Like [`owned`], for a task.
+/// Like [`owned`], for a task. One that is placed away from an anonymous volume gets a new one.
 pub(crate) fn owned_by_task(state: &State, task: &Task) -> Vec<SlotVolume> {
     let found = state
         .service(task.service)
         .zip(state.template(task.service, task.template));
     found.map_or_else(Vec::new, |(service, spec)| {
-        owned(service, (task.template, spec), task.slot)
+        let mut volumes = owned(state, service, (task.template, spec), task.slot);
+        volumes.retain(|volume| {
+            let is_here = |node| {
+                state
+                    .volume(&volume.name)
+                    .is_some_and(|record| record.is_used_on(node))
+            };
+            volume.anonymous.is_none() || task.node.is_none_or(is_here)
+        });
+        volumes
     })
 }
 
@@ -274,10 +367,14 @@ pub(crate) fn name_as_in(service: &Service, job: &mut TaskSpec) {
 }
 
 /// Returns the slots above the replica count for which a node may have a volume, judging by the numbers in its names.
-pub(crate) fn scaled_down(service: &Service, node: &Node) -> BTreeSet<u32> {
-    let [first, second] = [1, 2].map(|slot| of_slot(service, Slot::Replica(slot), node));
+pub(crate) fn scaled_down(state: &State, service: &Service, node: &Node) -> BTreeSet<u32> {
+    let [first, second] = [1, 2].map(|slot| of_slot(state, service, Slot::Replica(slot), node));
     let mut slots = BTreeSet::new();
-    for (first, second) in first.iter().zip(&second) {
+    for (first, second) in first
+        .iter()
+        .zip(&second)
+        .filter(|(first, _)| first.anonymous.is_none())
+    {
         let mut pairs = first.name.bytes().zip(second.name.bytes());
         let Some(at) = pairs.position(|(one, other)| one != other) else {
             continue;

@@ -1,4 +1,6 @@
-//! The records of named local volumes: which nodes have a copy, and which copy is current for each user. Pure.
+//! The records of volumes and bind mounts: which nodes have a copy, and which copy is current for each user. Pure.
+//!
+//! The record of a bind mount has its path for a name. No node lists it, so its copies are known from the tasks alone.
 //!
 //! `apply` derives them from the placement and status of tasks, the volume lists of nodes and the phases of moves, so
 //! a record is never behind the task that uses it. They exist once [`VolumeOperation::Enable`] is committed.
@@ -9,6 +11,7 @@ mod operations;
 mod restore;
 mod sources;
 mod tasks;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -74,6 +77,15 @@ pub(crate) struct Volume {
     pub(crate) users: BTreeMap<VolumeUser, Binding>,
     /// The placed tasks that have not ended.
     pub(crate) mounts: BTreeMap<(VolumeUser, TaskId), Mount>,
+    pub(crate) anonymous: Option<Anonymous>,
+}
+
+/// What is known of an anonymous volume. No spec names it, so only its record ties it to its slot.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Anonymous {
+    pub(crate) target: String,
+    /// The log index at which the first write was reported, or 0.
+    pub(crate) written: u64,
 }
 
 /// The evidence that a copy exists.
@@ -145,6 +157,8 @@ pub(crate) struct Mount {
     /// False for a global task, which never changes node, and for one of the many tasks of a job.
     pub(crate) binds: bool,
     pub(crate) started: bool,
+    /// Its node says that the task has not written to it. It binds no user until then.
+    pub(crate) is_unwritten: bool,
 }
 
 /// The cluster-wide part of the records.
@@ -153,7 +167,7 @@ pub(crate) struct VolumeSettings {
     /// For services that do not say.
     pub(crate) on_loss: Option<VolumeLoss>,
     pub(crate) restore: Option<Restore>,
-    /// The services that had a start-first order when the cluster reached feature level 8. They keep it.
+    /// The services that had a start-first order when the cluster reached feature level 8. Only older logs need them.
     pub(crate) start_first_services: BTreeSet<ServiceId>,
 }
 
@@ -183,6 +197,8 @@ pub(super) struct VolumeTables {
     by_task: OrdMap<TaskId, Arc<[String]>>,
     /// The volumes that have a user, by the name of its service.
     by_service: OrdSet<(Arc<str>, String)>,
+    /// The anonymous volumes that a user is bound to, or that its tasks mount.
+    anonymous: OrdSet<(VolumeUser, String)>,
     /// Listed copies that their node was never asked about.
     unchecked: OrdSet<(NodeId, String)>,
     /// Copies that are to be set aside.
@@ -216,6 +232,24 @@ impl Volume {
         here.filter_map(move |(key, mount)| (mount.binding.node == node).then_some(key))
     }
 
+    /// Whether a node's copy is current for a user, or mounted.
+    pub(crate) fn is_used_on(&self, node: NodeId) -> bool {
+        self.users_on(node).next().is_some() || self.mounts_on(node).next().is_some()
+    }
+
+    /// Returns the entries of the index of anonymous volumes.
+    fn anonymous_keys(&self, name: &str) -> Vec<(VolumeUser, String)> {
+        if self.anonymous.is_none() {
+            return Vec::new();
+        }
+        let mounted = self.mounts.keys().map(|(user, _)| user);
+        Vec::from_iter(
+            mounted
+                .chain(self.users.keys())
+                .map(|user| (user.clone(), name.to_owned())),
+        )
+    }
+
     pub(crate) fn mounts_of(&self, user: &VolumeUser) -> impl Iterator<Item = (TaskId, &Mount)> {
         let key = |id| (user.clone(), TaskId::new(id));
         let own = self.mounts.range(key(0)..=key(u128::MAX));
@@ -227,7 +261,7 @@ impl Volume {
         let known = self.users.get(user).copied();
         // A task that is placed may start at any time. On a down node it counts only if there is no other data.
         let mounts = self.mounts_of(user).map(|(_, mount)| mount);
-        let placed = mounts.filter(|mount| mount.binds && !mount.started);
+        let placed = mounts.filter(|mount| mount.binds && !mount.started && !mount.is_unwritten);
         let placed = placed.map(|mount| mount.binding);
         let placed = placed.filter(|binding| known.is_none() || !state.is_down(binding.node));
         placed.chain(known).max_by_key(|binding| binding.generation)
@@ -306,6 +340,26 @@ fn memberships(copy: &VolumeCopy) -> [bool; 3] {
     [true, unchecked, copy.set_aside.is_some()]
 }
 
+/// Returns the nodes whose tasks may get other anonymous volumes, or need a lease, after the change of a record.
+fn reassigned(change: imbl::ordmap::DiffItem<'_, '_, String, Arc<Volume>>) -> Vec<NodeId> {
+    use imbl::ordmap::DiffItem::{Add, Remove, Update};
+    let (old, new) = match change {
+        Add(_, volume) | Remove(_, volume) => (None, volume),
+        Update { old, new } => (Some(old.1), new.1),
+    };
+    let is_shared =
+        |volume: &Volume, node: &NodeId| volume.copies.get(node).is_some_and(|copy| copy.shared);
+    let nodes = old
+        .into_iter()
+        .chain([new])
+        .flat_map(|volume| volume.copies.keys());
+    let differs = |node: &&NodeId| {
+        new.anonymous.is_some()
+            || old.is_some_and(|old| is_shared(old, node)) != is_shared(new, node)
+    };
+    nodes.filter(differs).copied().collect()
+}
+
 impl VolumeTables {
     /// Stores a record whose copies were `before` and whose users belonged to `services_before`, or removes an empty one.
     fn store(
@@ -335,7 +389,9 @@ impl VolumeTables {
                 }
             }
         }
-        let exists = *volume != Volume::default();
+        self.anonymous.extend(volume.anonymous_keys(name));
+        let exists =
+            !(volume.copies.is_empty() && volume.users.is_empty() && volume.mounts.is_empty());
         let lost = exists && volume.copies.is_empty();
         set_member(&mut self.without_copies, name.to_owned(), lost);
         if exists {
@@ -355,6 +411,9 @@ impl VolumeTables {
                     .chain(&before.unchecked)
                     .map(|(node, _)| *node),
             );
+            for change in before.records.diff(&self.records) {
+                nodes.extend(reassigned(change));
+            }
         }
         self.restore() == before.restore()
     }
@@ -368,14 +427,6 @@ impl State {
     /// Whether the cluster records where volumes are. The state of an old release lacks that until a leader upgrades it.
     pub fn records_volumes(&self) -> bool {
         self.volumes.settings.is_some()
-    }
-
-    /// Whether a start-first update of a service may put two tasks on its volume, as before feature level 8.
-    pub(crate) fn keeps_update_order(&self, service: ServiceId) -> bool {
-        let settings = self
-            .volume_settings()
-            .filter(|_| self.rules().limits_volume_writers());
-        settings.is_none_or(|settings| settings.start_first_services.contains(&service))
     }
 
     /// Runs once the cluster has both feature level 8 and its records of volumes, whichever comes last.
@@ -413,6 +464,38 @@ impl State {
     /// Returns the names of the volumes that a placed task mounts, until it has ended.
     pub(crate) fn volumes_of(&self, task: TaskId) -> &[String] {
         self.volumes.by_task.get(&task).map_or(&[], |names| names)
+    }
+
+    pub(crate) fn has_anonymous_volumes(&self) -> bool {
+        !self.volumes.anonymous.is_empty()
+    }
+
+    /// Whether a slot of a service has an anonymous volume.
+    pub(crate) fn uses_anonymous_volumes(&self, service: &Service) -> bool {
+        self.has_anonymous_volumes() && self.first_anonymous_writes(service).next().is_some()
+    }
+
+    /// Returns [`Anonymous::written`] for each anonymous volume of a service.
+    pub(crate) fn first_anonymous_writes(&self, service: &Service) -> impl Iterator<Item = u64> {
+        let first = (
+            VolumeUser::new(&service.spec.name, Slot::Replica(0)),
+            String::new(),
+        );
+        let from = self.volumes.anonymous.range(first..);
+        let own = from.take_while(|(user, _)| *user.service == service.spec.name);
+        own.filter_map(|(_, name)| Some(self.volume(name)?.anonymous.as_ref()?.written))
+    }
+
+    pub(crate) fn anonymous_volumes_of(
+        &self,
+        user: &VolumeUser,
+    ) -> impl Iterator<Item = (&String, &Anonymous)> {
+        let from = self
+            .volumes
+            .anonymous
+            .range((user.clone(), String::new())..);
+        let names = from.map_while(move |(other, name)| (other == user).then_some(name));
+        names.filter_map(|name| Some((name, self.volume(name)?.anonymous.as_ref()?)))
     }
 
     pub(crate) fn unchecked_copies(&self) -> impl Iterator<Item = &(NodeId, String)> {
@@ -514,7 +597,7 @@ impl State {
         let is_mounted = |name: &str| {
             let mut templates = service.templates.iter();
             templates.any(|(number, spec)| {
-                let volumes = super::slot_volumes::owned(service, (*number, spec), slot);
+                let volumes = super::slot_volumes::owned(self, service, (*number, spec), slot);
                 volumes.iter().any(|volume| volume.name == name)
             })
         };
@@ -580,12 +663,16 @@ impl State {
     fn edit_volume(&mut self, name: &str, edit: impl FnOnce(&mut VolumeEdit<'_>)) {
         let mut record = self.volumes.records.remove(name).unwrap_or_default();
         let (before, services) = (record.copies.clone(), record.services());
+        for key in record.anonymous_keys(name) {
+            self.volumes.anonymous.remove(&key);
+        }
         let mut change = VolumeEdit {
             state: self,
             name,
             volume: Arc::make_mut(&mut record),
             events: Vec::new(),
             stop: Vec::new(),
+            is_adoption: false,
         };
         edit(&mut change);
         let VolumeEdit { events, stop, .. } = change;

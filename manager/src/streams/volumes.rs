@@ -22,8 +22,6 @@ const ATTEMPTS: usize = 3;
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Nodes that are asked about an image at once.
 const CONCURRENT_QUERIES: usize = 16;
-/// The generated name of an anonymous volume has this many hex digits, as in Docker.
-const GENERATED_NAME: usize = 64;
 
 impl Relay {
     /// The paths at which a running container of `service` has an anonymous volume.
@@ -137,9 +135,8 @@ fn anonymous(spec: &TaskSpec, mounts: Vec<wire::ContainerMount>) -> Vec<String> 
         let mut sources = spec.container.mounts.iter().map(|it| &it.source);
         sources.any(|it| matches!(it, MountSource::Volume(it) if it.name.as_ref() == Some(name)))
     };
-    let generated =
-        |name: &str| name.len() == GENERATED_NAME && name.bytes().all(|it| it.is_ascii_hexdigit());
     let mounts = mounts.into_iter();
-    let mounts = mounts.filter(|it| generated(&it.volume) && !named(&it.volume));
+    let mounts =
+        mounts.filter(|it| skep_proto::backup::is_generated(&it.volume) && !named(&it.volume));
     mounts.map(|it| it.target).collect()
 }

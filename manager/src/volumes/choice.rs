@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 
@@ -87,7 +88,8 @@ pub fn choose(state: &State, choice: &Choice) -> Result<VolumeOperation, String>
         name: name.clone(),
         node,
         users,
-        empty: choice.empty,
+        // No node lists its directories, so each is taken as it is.
+        empty: choice.empty || is_bind(name),
     })
 }
 
@@ -103,7 +105,7 @@ pub(crate) fn choose_others(
         name,
         node,
         users,
-        empty: false,
+        empty,
     } = chosen
     else {
         return Ok(Vec::new());
@@ -115,14 +117,16 @@ pub(crate) fn choose_others(
     let mut others = Vec::new();
     for subject in subjects {
         for (other, record, binding) in subject.own_bindings() {
-            if other == name || binding.node == *node {
+            let goes_along = is_bind(name) && is_bind(other);
+            if other == name || binding.node == *node || *empty && !goes_along {
                 continue;
             }
             let (host, user) = (state.host(*node), &subject.user);
-            if record
-                .copies
-                .get(node)
-                .is_some_and(|copy| copy.presence > Presence::Expected)
+            if goes_along
+                || record
+                    .copies
+                    .get(node)
+                    .is_some_and(|copy| copy.presence > Presence::Expected)
             {
                 let choice = Choice {
                     name: other.clone(),
@@ -199,12 +203,14 @@ fn check_node(
 ) -> Result<(), String> {
     let host = &node.description.hostname;
     let copy = record.copies.get(&node.id);
-    if copy.is_none() && !choice.empty {
+    let is_path = is_bind(&choice.name);
+    if copy.is_none() && !choice.empty && !is_path {
         return Err(format!(
             "node {host} does not have it; see: skep volume ls --cluster"
         ));
     }
     if choice.empty
+        && !is_path
         && copy.is_some_and(|it| {
             it.closed || it.shared || it.is_external() || level::is_outdated(node)
         })
@@ -215,7 +221,7 @@ fn check_node(
             choice.name
         ));
     }
-    let refused = state.check_choice(&choice.name, node.id, users, choice.empty);
+    let refused = state.check_choice(&choice.name, node.id, users, choice.empty || is_path);
     refused.map_err(|error| error.to_string())?;
     for subject in subjects {
         let mut tasks = state.tasks_in(subject.service.id, subject.user.slot);

@@ -134,7 +134,7 @@ fn copies_after_restore(
     let present: BTreeSet<&String> = reports.copies.iter().map(|copy| &copy.name).collect();
     let gone = state
         .volumes_on(node)
-        .filter(|name| !present.contains(name));
+        .filter(|name| !present.contains(name) && !skep_proto::backup::is_bind(name));
     let missing = gone.map(|name| CopyReport {
         name: name.clone(),
         missing: true,

@@ -49,7 +49,9 @@ pub fn requests(state: &State) -> BTreeMap<NodeId, VolumeRequest> {
     };
     // A restore from a backup renames its copy itself, and what the node says until then is about the former one.
     let is_due = |(node, name): &&(NodeId, String)| {
-        responds(node) && state.restore_into(*node, name).is_none()
+        responds(node)
+            && !skep_proto::backup::is_bind(name)
+            && state.restore_into(*node, name).is_none()
     };
     let mut found = BTreeMap::new();
     for (node, name) in state.copies_to_set_aside().filter(is_due) {

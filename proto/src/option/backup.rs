@@ -1,9 +1,10 @@
 //! The options for the backups of a service. Pure.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
-use super::{Group, SEPARATOR, Schedule, ServiceOption, schedule};
+use super::{ALL, AUTO, Group, SEPARATOR, Schedule, ServiceOption, schedule};
 use crate::backup::{DEFAULT_KEEP, Retention};
 use crate::spec::{Mount, MountSource, ServiceSpec};
 use crate::unit;
@@ -19,7 +20,7 @@ pub const BACKUP: ServiceOption = ServiceOption {
     is_list: false,
     group: Group::Backup,
     heading: "Backups",
-    help: "Back up its named volumes at these times, such as \"0 * * * *\" or @daily",
+    help: "Back up its data at these times, such as \"0 * * * *\" or @daily",
 };
 
 pub(super) const TIME_ZONE: ServiceOption = ServiceOption {
@@ -50,8 +51,33 @@ pub(super) const BINDS: ServiceOption = ServiceOption {
     value_name: "PATH",
     validate: |_| Ok(()),
     is_list: true,
-    help: "Also back up the bind mount with this source or target",
+    help: "Also back up the system directory with this source or target, such as /var/log",
     ..BACKUP
+};
+
+pub(super) const EXCLUDE: ServiceOption = ServiceOption {
+    label: "skep.backup-exclude",
+    flag: "backup-exclude",
+    key: "backup_exclude",
+    validate: |list| {
+        let mut paths = list.split(SEPARATOR);
+        match paths.find(|path| !path.trim().starts_with('/')) {
+            Some(path) => Err(format!(
+                "expected the target of a mount, such as /cache, not {path:?}"
+            )),
+            None => Ok(()),
+        }
+    },
+    help: "Leave the mount or the image's VOLUME at this target out of backups",
+    ..BINDS
+};
+
+pub(super) const DUMP_MOUNTS: ServiceOption = ServiceOption {
+    label: "skep.backup-dump-mount",
+    flag: "backup-dump-mount",
+    key: "backup_dump_mount",
+    help: "Target of a mount whose data the dump has; the others are saved as files [default: the only one]",
+    ..EXCLUDE
 };
 
 pub(super) const MAX_PAUSE: ServiceOption = ServiceOption {
@@ -92,7 +118,7 @@ pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
             .map(drop)
             .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
     },
-    help: "How much of a dump may be missing after its load [default: 10, or 99 with a command that tests the data]",
+    help: "How much of a dump may be missing after its load [default: 10]",
     ..DUMP
 };
 
@@ -144,8 +170,10 @@ pub struct BackupOptions {
     pub drill_schedule: Option<String>,
     /// The shell command that a drill runs instead of the health check.
     pub drill_command: Option<String>,
-    /// The sources or targets of the bind mounts that are saved.
+    /// The sources or targets of the system's directories that are saved.
     binds: Vec<String>,
+    /// The targets that are not saved.
+    excluded: Vec<String>,
 }
 
 /// The shell commands that save and restore a service's data. Neither counts without the other.
@@ -157,6 +185,26 @@ pub struct Dump {
     pub load: String,
     /// The percentage of a dump that may be missing after its load.
     pub tolerance: Option<u32>,
+    /// The targets whose data it has.
+    targets: Vec<String>,
+}
+
+impl Dump {
+    /// Whether the user has said which mounts it covers.
+    pub fn names_mounts(&self) -> bool {
+        !self.targets.is_empty()
+    }
+
+    /// Whether it has the data of the mount at a target.
+    pub fn covers(&self, target: &str) -> bool {
+        !self.names_mounts() || is_listed(&self.targets, target)
+    }
+}
+
+fn is_listed(paths: &[String], path: &str) -> bool {
+    paths
+        .iter()
+        .any(|listed| Path::new(listed) == Path::new(path))
 }
 
 impl BackupOptions {
@@ -183,11 +231,14 @@ impl BackupOptions {
         let max_pause = MAX_PAUSE.value(labels);
         let max_pause = max_pause.and_then(|text| Self::parse_max_pause(text).ok());
         let tolerance = LOAD_TOLERANCE.value(labels).and_then(parse_percent);
-        let binds = BINDS.value(labels).into_iter();
-        let binds = binds.flat_map(|list| list.split(SEPARATOR));
+        let paths = |option: ServiceOption| {
+            let list = option.value(labels).into_iter();
+            let items = list.flat_map(|list| list.split(SEPARATOR));
+            Vec::from_iter(items.map(|path| path.trim().to_owned()))
+        };
 
         Self {
-            schedule: text(BACKUP),
+            schedule: text(BACKUP).filter(|schedule| schedule != AUTO),
             time_zone: text(TIME_ZONE),
             retention: keep.and_then(|rules| rules.parse().ok()),
             max_pause: max_pause.unwrap_or(Self::DEFAULT_MAX_PAUSE),
@@ -195,62 +246,90 @@ impl BackupOptions {
                 command,
                 load,
                 tolerance,
+                targets: paths(DUMP_MOUNTS),
             }),
             drill_schedule: text(DRILL),
             drill_command: text(DRILL_COMMAND),
-            binds: binds.map(|path| path.trim().to_owned()).collect(),
+            binds: paths(BINDS),
+            excluded: paths(EXCLUDE),
         }
+    }
+
+    /// Whether the user has left the data at a target out of backups.
+    pub fn excludes(&self, target: &str) -> bool {
+        is_listed(&self.excluded, target)
     }
 }
 
 impl ServiceSpec {
-    /// Whether backups have the data of a mount.
-    pub fn backs_up(&self, mount: &Mount) -> bool {
-        match &mount.source {
-            _ if mount.read_only => false,
-            MountSource::Volume(volume) => {
-                volume.name.is_some() && volume.is_local() && volume.options.is_empty()
+    /// Returns the mounts of the spec whose data a backup has to hold. Only the managers know its anonymous volumes.
+    pub fn backed_up_mounts(&self) -> impl Iterator<Item = &Mount> {
+        let options = &self.options().backup;
+        self.task.container.mounts.iter().filter(|mount| {
+            let is_listed = options.binds.iter().any(|path| is_bind_at(mount, path));
+            (mount.data_source().is_some() || is_listed)
+                && !mount.read_only
+                && !options.excludes(&mount.target)
+        })
+    }
+
+    /// Makes the backup schedule of a spec from a stack file that of `old`, if the file says nothing about it.
+    ///
+    /// The schedule `auto` is the request to end it. It stays in the spec, for the managers, only if there is one to end.
+    pub fn keep_backups(&mut self, old: Option<&Self>) {
+        let old = old.filter(|old| old.options().backup.schedule.is_some());
+        match (BACKUP.value(&self.labels), old) {
+            (Some(AUTO), None) => drop(self.labels.remove(BACKUP.label)),
+            (None, Some(old)) => {
+                for option in ALL.iter().filter(|option| option.group == Group::Backup) {
+                    if let Some(value) = option.value(&old.labels) {
+                        let label = self.labels.entry(option.label.to_owned());
+                        label.or_insert_with(|| value.to_owned());
+                    }
+                }
             }
-            MountSource::Bind { .. } => {
-                let mut listed = self.options().backup.binds.iter();
-                listed.any(|path| is_bind_at(mount, path))
-            }
-            MountSource::Tmpfs { .. } => false,
+            _ => {}
         }
     }
 
-    /// The mounts whose data backups have.
-    pub fn backed_up_mounts(&self) -> impl Iterator<Item = &Mount> {
-        let mounts = self.task.container.mounts.iter();
-        mounts.filter(|mount| self.backs_up(mount))
+    /// Removes the backup schedule `auto`, which is a request and is never stored. Returns whether the spec had it.
+    pub fn take_end_of_backups(&mut self) -> bool {
+        BACKUP.value(&self.labels) == Some(AUTO) && self.labels.remove(BACKUP.label).is_some()
+    }
+}
+
+impl Mount {
+    /// Whether a node can save and replace its data. That of a plugin, a share or a disk is out of its reach.
+    pub fn can_be_backed_up(&self) -> bool {
+        match &self.source {
+            MountSource::Volume(volume) => {
+                volume.binds_directory() || volume.is_local() && volume.options.is_empty()
+            }
+            MountSource::Bind { .. } => true,
+            MountSource::Tmpfs { .. } => false,
+        }
+    }
+}
+
+impl BackupOptions {
+    /// Returns the error for a volume that no backup can hold.
+    pub fn cannot_save(volume: &str, target: &str) -> String {
+        format!(
+            "skep cannot back up volume {volume}, which has a driver or options; save it in another way, and set --{} \
+             {target} (x-skep.{} in a stack)",
+            EXCLUDE.flag, EXCLUDE.key
+        )
     }
 
-    /// Returns a warning that names the writable mounts whose data backups lack, if there are any.
-    pub fn left_out_of_backups(&self) -> Option<String> {
-        let container = &self.task.container;
-        let mounts = container.mounts.iter();
-        let mounts = mounts.filter(|mount| !mount.read_only && !self.backs_up(mount));
-        let names = mounts.filter_map(|mount| match &mount.source {
-            MountSource::Volume(volume) => Some(match &volume.name {
-                Some(name) => format!("volume {name}, which has a driver or options"),
-                None => format!("the anonymous volume at {}", mount.target),
-            }),
-            MountSource::Bind { path, .. } => {
-                let holds_data = container.written_paths().any(|written| written == path);
-                holds_data.then(|| {
-                    format!(
-                        "the bind mount {path} (add it with --{}, or x-skep.{} in a stack)",
-                        BINDS.flag, BINDS.key
-                    )
-                })
-            }
-            MountSource::Tmpfs { .. } => None,
-        });
-
-        let names = Vec::from_iter(names);
-        let service = &self.name;
-        (!names.is_empty())
-            .then(|| format!("the backups of {service} leave out {}", names.join("; ")))
+    /// Returns the error for a dump of a service with data at several targets.
+    pub fn unclear_dump(targets: &[&str]) -> String {
+        format!(
+            "the service has data in {}; name the mount that its dump covers with --{} (x-skep.{} in a stack), so that \
+             the others are saved as files",
+            targets.join(" and "),
+            DUMP_MOUNTS.flag,
+            DUMP_MOUNTS.key
+        )
     }
 }
 
@@ -271,7 +350,7 @@ pub(super) fn check(spec: &ServiceSpec, option: &ServiceOption) -> Result<(), St
         ));
     }
 
-    if [DUMP.label, LOAD_TOLERANCE.label].contains(&option.label)
+    if [DUMP.label, DUMP_MOUNTS.label, LOAD_TOLERANCE.label].contains(&option.label)
         && LOAD.value(&spec.labels).is_none()
     {
         return Err(format!(
@@ -280,11 +359,21 @@ pub(super) fn check(spec: &ServiceSpec, option: &ServiceOption) -> Result<(), St
         ));
     }
 
-    if spec.backed_up_mounts().next().is_none() {
-        return Err(format!(
-            "the service writes to no named local volume; to back up a bind mount, list it with --{} (x-skep.{} in a stack)",
-            BINDS.flag, BINDS.key
-        ));
+    let mut saved = spec.backed_up_mounts();
+    if option.label == BACKUP.label
+        && let Some(mount) = saved.find(|mount| !mount.can_be_backed_up())
+    {
+        let volume = mount.data_source().unwrap_or_default();
+        return Err(BackupOptions::cannot_save(volume, &mount.target));
+    }
+
+    let targets = Vec::from_iter(spec.backed_up_mounts().map(|mount| &*mount.target));
+    let dump = spec.options().backup.dump.as_ref();
+    if option.label == DUMP.label
+        && targets.len() > 1
+        && dump.is_some_and(|dump| !dump.names_mounts())
+    {
+        return Err(BackupOptions::unclear_dump(&targets));
     }
     Ok(())
 }
@@ -300,34 +389,86 @@ mod tests {
     use super::*;
     use crate::spec::{ContainerSpec, TaskSpec};
 
-    #[test]
-    fn named_local_volumes_and_listed_binds_are_included_and_the_other_writable_mounts_named() {
+    fn with_mounts(mounts: &[&str], labels: &[(ServiceOption, &str)]) -> ServiceSpec {
         let mut spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("image")));
-        spec.labels.insert(BINDS.label.into(), "/wal/".into());
-        let mounts = [
-            "source=rows,target=/rows",
-            "type=bind,source=/srv/wal,target=/wal",
-            "type=bind,source=/srv/logs,target=/logs",
-            "type=bind,source=/run/docker.sock,target=/sock",
-            "source=seed,target=/seed,readonly",
-            "source=share,target=/share,volume-opt=type=nfs,volume-opt=device=:/srv",
-            "target=/cache",
-            "type=tmpfs,target=/run",
-        ];
-        spec.task.container.mounts = mounts.map(|text| crate::mount::mount(text).unwrap()).into();
+        let mounts = mounts.iter().map(|text| crate::mount::mount(text).unwrap());
+        spec.task.container.mounts = mounts.collect();
+        for (option, value) in labels {
+            spec.labels.insert(option.label.into(), (*value).into());
+        }
+        spec
+    }
+
+    #[test]
+    fn all_writable_data_is_included_unless_it_is_excluded() {
+        let mut spec = with_mounts(
+            &[
+                "source=rows,target=/rows",
+                "type=bind,source=/srv/wal,target=/wal",
+                "type=bind,source=/srv/films,target=/films",
+                "type=bind,source=/var/log,target=/logs",
+                "type=bind,source=/etc/localtime,target=/etc/localtime",
+                "type=bind,source=/run/docker.sock,target=/sock",
+                "source=seed,target=/seed,readonly",
+                "source=mail,target=/mail,volume-opt=type=none,volume-opt=o=bind,volume-opt=device=/srv/mail",
+                "source=fast,target=/fast,volume-opt=type=tmpfs,volume-opt=device=tmpfs",
+                "type=tmpfs,target=/run",
+            ],
+            &[(BACKUP, "@daily"), (BINDS, "/logs/"), (EXCLUDE, "/films/")],
+        );
 
         let included = Vec::from_iter(spec.backed_up_mounts().map(|mount| &*mount.target));
-        assert_eq!(included, ["/rows", "/wal"]);
-        let warning = spec.left_out_of_backups().unwrap();
-        let named = ["/srv/logs", "volume share", "/cache", "sock", "seed", "wal"];
-        assert_eq!(
-            named.map(|name| warning.contains(name)),
-            [true, true, true, false, false, false]
-        );
-        assert_eq!(BINDS.check_in(&spec), Ok(()));
+        assert_eq!(included, ["/rows", "/wal", "/logs", "/mail"]);
+        for option in [BACKUP, BINDS, EXCLUDE] {
+            assert_eq!(option.check_in(&spec), Ok(()));
+        }
 
         spec.labels.insert(BINDS.label.into(), "/rows".into());
         assert!(BINDS.check_in(&spec).is_err());
         assert!(BACKUP_KEEP.help.contains(DEFAULT_KEEP));
+    }
+
+    #[test]
+    fn a_backup_that_would_lack_data_is_refused() {
+        let share = "source=share,target=/share,volume-opt=type=nfs,volume-opt=device=:/srv";
+        let two = ["source=rows,target=/rows", "source=files,target=/files"];
+        let (dump, load) = ((DUMP, "dump"), (LOAD, "load"));
+        for (option, spec, refusal) in [
+            (
+                BACKUP,
+                with_mounts(&[share], &[(BACKUP, "@daily")]),
+                "--backup-exclude /share",
+            ),
+            (
+                BACKUP,
+                with_mounts(&[share], &[(BACKUP, "@daily"), (EXCLUDE, "/share")]),
+                "",
+            ),
+            (DUMP, with_mounts(&two, &[dump, load]), "/rows and /files"),
+            (
+                DUMP,
+                with_mounts(&two, &[dump, load, (DUMP_MOUNTS, "/rows")]),
+                "",
+            ),
+        ] {
+            let found = option.check_in(&spec).err().unwrap_or_default();
+            assert!(found.contains(refusal), "{found}");
+            assert_eq!(found.is_empty(), refusal.is_empty(), "{found}");
+        }
+    }
+
+    #[test]
+    fn a_schedule_ends_only_on_request() {
+        let old = with_mounts(&[], &[(BACKUP, "@daily"), (BACKUP_KEEP, "last=9")]);
+        let mut silent = with_mounts(&[], &[]);
+        silent.keep_backups(Some(&old));
+        assert_eq!(silent, old);
+
+        for old in [Some(&old), None] {
+            let mut ending = with_mounts(&[], &[(BACKUP, AUTO)]);
+            ending.keep_backups(old);
+            assert_eq!(ending.take_end_of_backups(), old.is_some());
+            assert!(ending.labels.is_empty());
+        }
     }
 }

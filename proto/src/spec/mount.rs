@@ -39,7 +39,69 @@ pub enum MountSource {
     },
 }
 
-impl Mount {}
+/// Nothing below these directories is the data of a task.
+const SYSTEM_TREES: [&str; 11] = [
+    "/dev",
+    "/proc",
+    "/sys",
+    "/lib/modules",
+    "/run/containerd",
+    "/run/dbus",
+    "/run/systemd",
+    "/run/udev",
+    "/var/lib/docker",
+    "/var/log/journal",
+    "/var/run/dbus",
+];
+
+/// These belong to the machine, though a directory inside one may be a service's own.
+const SYSTEM_PATHS: [&str; 15] = [
+    "/",
+    "/boot",
+    "/etc",
+    "/etc/hosts",
+    "/etc/localtime",
+    "/etc/machine-id",
+    "/etc/resolv.conf",
+    "/etc/timezone",
+    "/run",
+    "/tmp",
+    "/usr",
+    "/var",
+    "/var/log",
+    "/var/run",
+    "/var/tmp",
+];
+
+impl Mount {
+    /// Returns the source of a bind mount, unless that is a socket or belongs to the system.
+    ///
+    /// The managers derive their records from this, so it changes only with a feature level.
+    pub fn data_path(&self) -> Option<&str> {
+        let MountSource::Bind { path: source, .. } = &self.source else {
+            return None;
+        };
+        let path = Path::new(source);
+        let is_of_system = SYSTEM_TREES.iter().any(|root| path.starts_with(root))
+            || SYSTEM_PATHS.iter().any(|known| path == Path::new(known));
+        let is_socket = path.extension().is_some_and(|end| end == "sock");
+        (!is_of_system && !is_socket).then_some(source)
+    }
+
+    /// Returns the name of its volume, or its [`Self::data_path`].
+    pub fn data_source(&self) -> Option<&str> {
+        match &self.source {
+            MountSource::Volume(volume) if volume.is_in_memory() => None,
+            MountSource::Volume(volume) => volume.name.as_deref(),
+            _ => self.data_path(),
+        }
+    }
+
+    /// Whether it is a volume without a name.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(&self.source, MountSource::Volume(volume) if volume.name.is_none())
+    }
+}
 
 impl super::ContainerSpec {
     /// Returns the writable named volumes whose data is on the node.
@@ -58,24 +120,16 @@ impl super::ContainerSpec {
         })
     }
 
-    /// Returns the sources of its writable bind mounts, without sockets and the kernel's file systems, which hold no data.
+    /// Returns the [`Mount::data_path`] of each writable bind mount.
     pub fn written_paths(&self) -> impl Iterator<Item = &str> {
-        let may_hold_data = |path: &Path| {
-            let is_of_kernel = ["/dev", "/proc", "/sys"]
-                .iter()
-                .any(|root| path.starts_with(root));
-            !is_of_kernel && path.extension().is_none_or(|extension| extension != "sock")
-        };
-        self.mounts
-            .iter()
-            .filter_map(move |mount| match &mount.source {
-                MountSource::Bind { path, .. }
-                    if !mount.read_only && may_hold_data(Path::new(path)) =>
-                {
-                    Some(path.as_str())
-                }
-                _ => None,
-            })
+        let written = self.mounts.iter().filter(|mount| !mount.read_only);
+        written.filter_map(Mount::data_path)
+    }
+
+    /// Returns the [`Mount::data_source`] of each writable mount.
+    pub fn written_sources(&self) -> impl Iterator<Item = &str> {
+        let written = self.mounts.iter().filter(|mount| !mount.read_only);
+        written.filter_map(Mount::data_source)
     }
 }
 
@@ -97,6 +151,11 @@ impl VolumeUse {
             && flags.any(|it| matches!(it, "bind" | "rbind"))
     }
 
+    /// Whether its options mount a tmpfs.
+    pub fn is_in_memory(&self) -> bool {
+        self.plugin().is_none() && self.options.get("type").is_some_and(|kind| kind == "tmpfs")
+    }
+
     /// Whether its data is on the node. A driver or a device may hold it elsewhere.
     pub fn is_local(&self) -> bool {
         self.driver
@@ -109,7 +168,7 @@ impl VolumeUse {
 /// The options of a volume mount.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct VolumeUse {
-    /// The volume name; `None` creates an anonymous volume for each task, removed with the task.
+    /// The volume name; `None` creates an anonymous volume, which stays with the slot once it is written to.
     pub name: Option<String>,
     /// Do not populate a new volume with the image's content at the target.
     pub no_copy: bool,

@@ -329,6 +329,15 @@ impl Generator {
                 .option(|draw| draw.list(|draw| (Protocol::Udp, draw.0.random_range(1..9)))),
             volumes: self.option(|draw| draw.list(Self::text)),
             network: self.option(Self::network_health),
+            data: self.list(|draw| {
+                let mounts = draw.list(|draw| crate::assignment::MountData {
+                    source: draw.text(),
+                    target: draw.option(Self::text),
+                    is_unwritten: draw.0.random(),
+                });
+                let is_leased = draw.0.random();
+                (draw.id(), crate::assignment::TaskData { mounts, is_leased })
+            }),
         }
     }
 
@@ -351,6 +360,12 @@ impl Generator {
 
     fn assigned_task(&mut self) -> AssignedTask {
         AssignedTask {
+            data: self.option(|draw| crate::assignment::SlotData {
+                keeps_anonymous: draw.0.random(),
+                needs_lease: draw.0.random(),
+                volumes: [(draw.text(), draw.text())].into(),
+                witnesses: draw.list(|draw| (draw.ipv4(), 2377).into()),
+            }),
             id: self.near(),
             service: self.near(),
             service_name: self.text(),

@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use super::field::{digest, enumeration, id, ipv4, list, message, network_port};
 use super::{WireError, WireId};
-use crate::assignment::{AssignedAttachment, AssignedTask, Assignment, Generation, Report};
+use crate::assignment::{
+    AssignedAttachment, AssignedTask, Assignment, Generation, MountData, Report, SlotData, TaskData,
+};
 use crate::expand::TemplateInputs;
 use crate::ids::{NetworkId, TaskId};
 use crate::image::Digest;
@@ -82,6 +84,7 @@ impl From<&AssignedTask> for wire::AssignedTask {
             registry_auth: task.auth.as_deref().map(Into::into),
             files: task.files.iter().map(Into::into).collect(),
             surroundings: task.surroundings.as_deref().map(Into::into),
+            data: task.data.as_ref().map(Into::into),
         }
     }
 }
@@ -106,7 +109,65 @@ impl TryFrom<wire::AssignedTask> for AssignedTask {
                 .map(|it| TemplateInputs::try_from(it).map(Arc::new))
                 .transpose()
                 .map_err(|error| error.within("surroundings"))?,
+            data: super::field::optional(from.data, "data")?,
         })
+    }
+}
+
+impl From<&SlotData> for wire::SlotData {
+    fn from(data: &SlotData) -> Self {
+        Self {
+            keeps_anonymous: data.keeps_anonymous,
+            volumes: data.volumes.clone(),
+            needs_lease: data.needs_lease,
+            witnesses: data.witnesses.iter().copied().map(Into::into).collect(),
+        }
+    }
+}
+
+impl TryFrom<wire::SlotData> for SlotData {
+    type Error = WireError;
+
+    fn try_from(from: wire::SlotData) -> Result<Self, WireError> {
+        Ok(Self {
+            keeps_anonymous: from.keeps_anonymous,
+            volumes: from.volumes,
+            needs_lease: from.needs_lease,
+            witnesses: list(from.witnesses, "witnesses")?,
+        })
+    }
+}
+
+impl wire::TaskData {
+    /// Creates the message about a task.
+    pub fn new(task: TaskId, data: &TaskData) -> Self {
+        let mounts = data.mounts.iter().map(|mount| wire::MountData {
+            source: mount.source.clone(),
+            target: mount.target.clone(),
+            unwritten: mount.is_unwritten,
+        });
+        Self {
+            task: task.to_bytes(),
+            mounts: mounts.collect(),
+            leased: data.is_leased,
+        }
+    }
+}
+
+impl TryFrom<wire::TaskData> for (TaskId, TaskData) {
+    type Error = WireError;
+
+    fn try_from(from: wire::TaskData) -> Result<Self, WireError> {
+        let mounts = from.mounts.into_iter().map(|mount| MountData {
+            source: mount.source,
+            target: mount.target,
+            is_unwritten: mount.unwritten,
+        });
+        let data = TaskData {
+            mounts: mounts.collect(),
+            is_leased: from.leased,
+        };
+        Ok((id(&from.task, "task")?, data))
     }
 }
 
@@ -188,6 +249,9 @@ impl From<&Report> for wire::Report {
                 .volumes
                 .clone()
                 .map(|names| wire::VolumeNames { names }),
+            data: (report.data.iter())
+                .map(|(task, data)| wire::TaskData::new(*task, data))
+                .collect(),
         }
     }
 }
@@ -217,6 +281,7 @@ impl TryFrom<wire::Report> for Report {
             taken_ports: from.taken_ports.map(ports_in).transpose()?,
             network: super::field::optional(from.network, "network")?,
             volumes: from.volumes.map(|volumes| volumes.names),
+            data: list(from.data, "data")?,
         })
     }
 }

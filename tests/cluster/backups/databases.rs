@@ -121,7 +121,10 @@ impl Database {
         self.create(
             site,
             "db",
-            &format!("--mount type=bind,source={},target=/out", site.path("out")),
+            &format!(
+                "--mount type=bind,source={},target=/out --backup-exclude /out",
+                site.path("out")
+            ),
         );
     }
 }

@@ -297,7 +297,11 @@ fn nested_binds_reach_their_reader_and_a_volume_fills_another_service() {
     let out = site.path("out");
     std::fs::create_dir(site.path("out/inner")).unwrap();
     let inner = format!("{QUICK_STOP} --mount type=bind,source={out}/inner,target=/inner");
-    site.create_counter("db", ON, &format!("{inner} --mount type=bind,source={out},target=/out --backup-bind /out --backup-bind /inner --backup @yearly"));
+    site.create_counter(
+        "db",
+        ON,
+        &format!("{inner} --mount type=bind,source={out},target=/out --backup @yearly"),
+    );
     site.create_counter("reader", ON, &format!("{inner},readonly"));
     site.exec(ON, "db", "echo first | tee /inner/mark >/rows/mark");
     site.back_up("db");

@@ -206,7 +206,6 @@ services:
   db:
     <<: *box
     volumes: ['rows:/rows', 'OUT:/out']
-    x-skep: {backup_bind: [/out]}
   web:
     <<: *box
     volumes: ['LOGS:/rows']
@@ -257,19 +256,17 @@ fn a_stack_is_backed_up_on_schedule_and_a_failure_is_a_problem() {
         ON,
         &format!("stack deploy -q -c {} shop", site.path("stack.yaml")),
     );
-    let left_out = format!("the backups of shop_web leave out the bind mount {logs}");
-    assert!(
-        deployed.code == 0 && deployed.err.contains(&left_out),
-        "{deployed:?}"
-    );
+    assert_eq!(deployed.code, 0, "{deployed:?}");
 
     // Through the manager that does not lead.
     let remote = RemoteClient::new(&site.cluster, &[2], &["--role", "admin", "anna"]);
     let saved = remote.skep("backup now --stack shop");
-    let (first, _) = saved
+    assert!(saved.out.contains(": saved shop_web"), "{saved:?}");
+    let first = saved
         .out
-        .split_once(": saved shop_db")
-        .unwrap_or_else(|| panic!("{saved:?}"));
+        .lines()
+        .find_map(|line| Some(line.split_once(": saved shop_db")?.0));
+    let first = first.unwrap_or_else(|| panic!("{saved:?}"));
     site.cluster
         .until("a scheduled backup replaces the first", || {
             skep_harness::cluster::pause(std::time::Duration::from_secs(3));
@@ -351,5 +348,11 @@ fn a_service_is_restored_after_the_loss_of_its_node_and_then_of_all_nodes() {
     );
     site.cluster.skep_ok(new, "backup restore db --node node-3");
     assert_eq!(site.exec(new, "db", "cat /rows/mark"), "second");
+    let refused = site.cluster.skep_output(new, "backup now db");
+    assert!(
+        refused.code == 1 && refused.err.contains("--take-over"),
+        "{refused:?}"
+    );
+    site.cluster.skep_ok(new, "backup config --take-over");
     site.cluster.skep_ok(new, "backup now db");
 }

@@ -30,8 +30,7 @@ fn fails(cluster: &Cluster, on: &str, line: &str, reason: &str) {
     );
 }
 
-/// The image declares a volume, so every new task starts with an empty one.
-fn an_image_volume_comes_back_empty(cluster: &Cluster) {
+fn an_image_volume_comes_back(cluster: &Cluster) {
     let config = json!({"Cmd": [PROGRAM, "100000"], "Volumes": {"/rows": {}}});
     let archive = tempfile::NamedTempFile::new_in("/var/tmp").unwrap();
     let image = OciImage::new(vec![shell_root("db")], config);
@@ -42,8 +41,20 @@ fn an_image_volume_comes_back_empty(cluster: &Cluster) {
         "service create --name db --label drill.minimum=0 --update-monitor 1s --restart-delay 0s";
     cluster.skep_ok("node-1", &format!("{create} --stop-grace-period 0s db:1"));
     whole(cluster, "node-1", 4);
-    let reason = "with the anonymous volume at /rows empty";
-    fails(cluster, "node-1", "task db --max-recovery 100s", reason);
+    cluster.skep(
+        "node-1",
+        &["task", "exec", "db", "sh", "-c", "echo kept >/rows/mark"],
+    );
+    let (code, report) = drill(
+        cluster,
+        || "node-1".to_owned(),
+        &words("task db --max-recovery 100s"),
+    );
+    assert_eq!(code, 0, "{report:#}");
+    assert_eq!(
+        cluster.skep_ok("node-1", "task exec db cat /rows/mark"),
+        "kept\n"
+    );
     cluster.skep_ok("node-1", "service rm db");
 }
 
@@ -59,7 +70,10 @@ fn a_local_volume_comes_back_empty_without_the_wait(cluster: &Cluster) {
     assert_eq!(code, 0, "{report:#}");
     assert_eq!(cluster.running("node-1", "db")[0]["node"], "node-4");
     whole(cluster, "node-1", 4);
-    cluster.skep_ok("node-1", "swarm update --stateful-lost-after 0s");
+    cluster.skep_ok(
+        "node-1",
+        "swarm update --stateful-lost-after 0s --on-volume-loss empty",
+    );
     let plan = cluster.skep_output("node-1", "drill plan node node-4");
     assert!(
         plan.out
@@ -88,7 +102,7 @@ fn each_drill_kind_fails_when_the_cluster_does_not_recover() {
     let settled = || whole(&cluster, "node-1", 4);
 
     a_local_volume_comes_back_empty_without_the_wait(&cluster);
-    an_image_volume_comes_back_empty(&cluster);
+    an_image_volume_comes_back(&cluster);
 
     // Nothing listens on this port.
     for line in [

@@ -63,10 +63,9 @@ fn a_task_with_a_volume_rides_out_a_cut_and_stays_with_its_data() {
         .skep_output("node-1", &format!("drill plan node {home}"))
         .out;
     assert!(plan.contains("db waits 60s for this node"), "{plan}");
-    let updated = cluster.skep_output("node-1", "swarm update --stateful-lost-after 0s");
-    assert!(
-        updated.code == 0 && updated.err.contains("empty volume"),
-        "{updated:?}"
+    cluster.skep_ok(
+        "node-1",
+        "swarm update --stateful-lost-after 0s --on-volume-loss empty",
     );
     cluster.lab.kill(&home).unwrap();
     cluster.until("it is replaced", || {
@@ -93,6 +92,7 @@ fn fenced_tasks_never_write_at_the_same_time() {
     let options = [
         "--on-partition",
         "stop",
+        "--on-volume-loss=empty",
         "--constraint",
         "node.role==worker",
         "--mount",
@@ -142,4 +142,50 @@ fn fenced_tasks_never_write_at_the_same_time() {
         (3, 3),
         "{writers:?}"
     );
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_writer_of_a_share_outlasts_its_manager_and_stops_before_it_is_replaced() {
+    let cluster = cluster(1, 3);
+    let shared = tempfile::tempdir_in("/var/tmp").unwrap();
+    let file = shared.path().join("log");
+    // The lab has no file server. With this option, skep takes a directory for a share.
+    let mount = format!(
+        "--mount=type=bind,source={},target=/out",
+        shared.path().display()
+    );
+    let options = [
+        "--on-volume-loss=empty",
+        "--constraint=node.role==worker",
+        &mount,
+        "--env=ME={{.Task.ID}}",
+    ];
+    run(
+        &cluster,
+        "writer",
+        &options,
+        "while :; do echo $ME >>/out/log; sleep 0.05; done",
+    );
+    let (first, node) = only(&cluster, "node-1", "writer");
+    let size = || std::fs::metadata(&file).map_or(0, |about| about.len());
+    let started = std::time::Instant::now();
+    cluster.until("it has a lease", || started.elapsed().as_secs() > 8);
+
+    cluster.lab.kill("node-1").unwrap();
+    let lost = std::time::Instant::now();
+    cluster.until("two leases are over", || {
+        lost.elapsed() > 2 * skep_proto::task::LEASE
+    });
+    let before = size();
+    cluster.until("it still writes", || size() > before);
+    cluster.start("node-1");
+    cluster.until("all nodes are ready", || cluster.ready() == 4);
+    assert_eq!(writers(&file), [first.clone()]);
+
+    cluster.lab.cut(&node).unwrap();
+    cluster.until("a second task writes", || writers(&file).len() > 1);
+    let ended = cluster.skep_ok(&node, &format!("container inspect {first}"));
+    assert!(ended.contains("its lease expired"), "{ended}");
+    assert_eq!(writers(&file).len(), 2);
 }

@@ -1,15 +1,13 @@
 //! PostgreSQL under writes on a local volume that moves between nodes, while those nodes and the leader are killed.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use skep_harness::cluster::{Cluster, CommandOutput};
-use skep_harness::{packages, programs};
+use skep_harness::programs;
 
 use crate::SKEP;
 use crate::services::programs::load_image;
-use crate::volumes::shared_disk::{DATABASE, has_every_commit, lines};
+use crate::volumes::shared_disk::{DATABASE, has_every_commit, lines, reporting, reports};
 
 /// Waits until the database commits on this node.
 fn commits_on(cluster: &Cluster, node: &str, out: &Path) {
@@ -48,8 +46,8 @@ fn deploy(cluster: &Cluster, out: &Path) {
     cluster.skep_ok("node-1", "node update --availability pause node-3");
     let create = format!(
         "service create -d --name db --constraint node.role==worker --restart-delay 100ms --mount source=rows,target=/rows \
-         --mount type=bind,source={},target=/out postgres:15 sh -c",
-        out.display()
+         {} postgres:15 sh -c",
+        reporting(out)
     );
     cluster.skep(
         "node-1",
@@ -79,10 +77,8 @@ fn deploy(cluster: &Cluster, out: &Path) {
 #[test]
 #[ignore = "slow tier"]
 fn postgres_keeps_every_commit_through_moves_and_kills() {
-    // Machines of a lab have a /tmp of their own, and see this.
-    let directory = tempfile::tempdir_in(packages::cache()).unwrap();
+    let directory = reports();
     let out = directory.path();
-    fs::set_permissions(out, fs::Permissions::from_mode(0o777)).unwrap();
     let cluster = Cluster::up(SKEP, 1, 2);
     deploy(&cluster, out);
     let end_reader = |node| {

@@ -8,20 +8,36 @@ use std::process::Command;
 
 use skep_harness::cluster::Cluster;
 use skep_harness::packages;
+use tempfile::TempDir;
 
 const MOVES: usize = 10;
 const WORKERS: [&str; 2] = ["node-2", "node-3"];
 
-/// The server, and beside it a client that inserts without a pause and appends each committed id to `/out/committed`. Each
+/// The server, and beside it a client that inserts without a pause and appends each committed id to `$OUT/committed`. Each
 /// start first notes how the last run ended.
 pub(crate) const DATABASE: &str = "set -e; PATH=/usr/lib/postgresql/15/bin:$PATH; export PGDATA=/rows/db PGHOST=/tmp
 if test ! -d $PGDATA; then
   initdb --auth=trust --no-locale --no-sync --wal-segsize=1
   echo 'create table kept (id bigserial primary key)' | postgres --single postgres
 fi
-pg_controldata | while read -r line; do case $line in *'cluster state'*) echo $line;; esac; done >>/out/starts
-while :; do yes 'insert into kept default values returning id;' | psql -Atq >>/out/committed 2>/dev/null || sleep 0.05; done &
+pg_controldata | while read -r line; do case $line in *'cluster state'*) echo $line;; esac; done >>$OUT/starts
+while :; do yes 'insert into kept default values returning id;' | psql -Atq >>$OUT/committed 2>/dev/null || sleep 0.05; done &
 exec postgres -c listen_addresses= -c unix_socket_directories=/tmp -c jit=off -c shared_buffers=8MB";
+
+/// A directory for what [`DATABASE`] reports. All machines of a lab see it.
+pub(crate) fn reports() -> TempDir {
+    let directory = tempfile::tempdir_in("/var/tmp").unwrap();
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o777)).unwrap();
+    directory
+}
+
+/// The flags that give a task its [`reports`]. They mount a directory of the system, which is not the task's data.
+pub(crate) fn reporting(out: &Path) -> String {
+    format!(
+        "--mount type=bind,source=/var/tmp,target=/var/tmp --env OUT={}",
+        out.display()
+    )
+}
 
 /// Two loop devices on one file, each with the cache that a machine of its own would have.
 struct Devices(Vec<String>);
@@ -59,8 +75,8 @@ fn deploy(cluster: &Cluster, devices: &Devices, out: &Path) {
     cluster.skep_ok("node-1", "node update --availability drain node-3");
     let create = format!(
         "service create -d --name on-disk --constraint node.role==worker --stop-grace-period 60s --mount source=disk,target=/rows \
-         --mount type=bind,source={},target=/out postgres:15 sh -c",
-        out.display()
+         {} postgres:15 sh -c",
+        reporting(out)
     );
     let create: Vec<&str> = create.split_whitespace().chain([DATABASE]).collect();
     cluster.skep("node-1", &create);
@@ -70,12 +86,11 @@ fn deploy(cluster: &Cluster, devices: &Devices, out: &Path) {
 pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
     // Machines of a lab have a /tmp of their own, and see this.
     let dir = tempfile::tempdir_in(packages::cache()).unwrap();
-    let (disk, out) = (dir.path().join("disk"), dir.path().join("out"));
-    fs::create_dir(&out).unwrap();
-    fs::set_permissions(&out, fs::Permissions::from_mode(0o777)).unwrap();
+    let (disk, reports) = (dir.path().join("disk"), reports());
+    let out = reports.path();
     let make = "truncate -s 256M $0; mkfs.ext4 -q $0; losetup -f --show $0; losetup -f --show $0";
     let devices = Devices(shell(make, &disk).lines().map(str::to_owned).collect());
-    deploy(cluster, &devices, &out);
+    deploy(cluster, &devices, out);
 
     let commits_after = |starts: usize| {
         cluster.until("it starts", || lines(&out.join("starts")).len() >= starts);
@@ -101,7 +116,7 @@ pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
         assert_eq!([mounts(from), mounts(to)], ["0\n", "1\n"], "round {round}");
     }
 
-    has_every_commit(cluster, "node-3", &out);
+    has_every_commit(cluster, "node-3", out);
     assert_eq!(
         lines(&out.join("starts")),
         ["Database cluster state: shut down"; MOVES + 2]
@@ -116,8 +131,16 @@ pub(crate) fn survives_drains_and_a_leave(cluster: &Cluster) {
 
 /// Checks that the only container of a node has every row that the client saw committed.
 pub(crate) fn has_every_commit(cluster: &Cluster, node: &str, out: &Path) {
+    has_every_commit_in(
+        cluster,
+        node,
+        &cluster.skep_ok(node, "container ls -q"),
+        out,
+    );
+}
+
+pub(crate) fn has_every_commit_in(cluster: &Cluster, node: &str, container: &str, out: &Path) {
     let committed = lines(&out.join("committed"));
-    let container = cluster.skep_ok(node, "container ls -q");
     let psql = "/usr/lib/postgresql/15/bin/psql";
     let select = [
         "exec",

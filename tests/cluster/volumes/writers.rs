@@ -1,23 +1,21 @@
 //! PostgreSQL under writes is the only writer of its volume, and keeps its data when its node joins again.
 
-use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use skep_harness::cluster::Cluster;
-use skep_harness::{packages, programs};
+use skep_harness::programs;
 
 use crate::SKEP;
 use crate::services::programs::load_image;
-use crate::volumes::shared_disk::{DATABASE, has_every_commit, lines};
+use crate::volumes::shared_disk::{DATABASE, has_every_commit, lines, reporting, reports};
 
 /// PostgreSQL's smart shutdown waits for its client, so a stopping task commits until its grace period ends.
 fn create(cluster: &Cluster, name: &str, out: &Path) {
     let create = format!(
         "service create -d --name {name} --constraint node.role==worker --update-order start-first --update-monitor 1s \
          --stop-signal TERM --stop-grace-period 4s --mount source=rows,target=/rows \
-         --mount type=bind,source={},target=/out postgres:15 sh -c",
-        out.display()
+         {} postgres:15 sh -c",
+        reporting(out)
     );
     let words: Vec<&str> = create.split_whitespace().chain([DATABASE]).collect();
     cluster.skep("node-1", &words);
@@ -38,10 +36,8 @@ fn keeps_every_commit(cluster: &Cluster, service: &str, out: &Path) {
 #[test]
 #[ignore = "slow tier"]
 fn postgres_keeps_every_commit_in_a_start_first_update_a_rename_and_a_rejoin() {
-    // Machines of a lab have a /tmp of their own, and see this.
-    let directory = tempfile::tempdir_in(packages::cache()).unwrap();
+    let directory = reports();
     let out = directory.path();
-    fs::set_permissions(out, fs::Permissions::from_mode(0o777)).unwrap();
     let cluster = Cluster::up(SKEP, 1, 1);
     load_image(&cluster, &programs::postgres());
     create(&cluster, "db", out);

@@ -255,6 +255,7 @@ fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> wire::Repor
         .map(|it| (it.id, it.revision))
         .collect();
     wire::Report::from(&skep_proto::assignment::Report {
+        data: Vec::new(),
         tasks,
         networks,
         images: None,

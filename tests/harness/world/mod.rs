@@ -218,6 +218,17 @@ pub fn simulate_with_volumes(seed: u64) -> Result<VolumeSummary, Vec<InvariantVi
     Ok(world.disks.map(|it| it.summary).unwrap_or_default())
 }
 
+/// Like [`simulate_with_volumes`], with bind mounts too.
+///
+/// # Errors
+/// The invariants that were broken.
+pub fn simulate_with_bind_mounts(seed: u64) -> Result<VolumeSummary, Vec<InvariantViolation>> {
+    let mut world = World::with_volumes(seed);
+    world.user.bind_mounts = true;
+    world.simulate()?;
+    Ok(world.disks.map(|disks| disks.summary).unwrap_or_default())
+}
+
 /// Founds the cluster in the middle of a rolling upgrade: every other node runs the previous release, and with every other
 /// seed the cluster's level has not risen yet.
 fn first_entry(seed: u64) -> LogEntry {
@@ -450,7 +461,7 @@ impl World {
         let chosen = self
             .disks
             .as_mut()
-            .is_some_and(|it| it.observe(before, after, entry));
+            .is_some_and(|it| it.observe(after, entry));
         let backups = self.backups.as_ref().zip(self.disks.as_mut());
         let restored = backups.is_some_and(|(oracle, disks)| oracle.observe(after, entry, disks));
         // A user's choice of another copy, or of a backup, stops tasks, whatever an update has promised.

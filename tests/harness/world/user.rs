@@ -102,6 +102,8 @@ pub struct User {
     pub files: bool,
     /// It uses named volumes.
     pub volumes: bool,
+    /// It uses bind mounts in place of some.
+    pub bind_mounts: bool,
     /// It uses schedules, affinity and priorities.
     pub scheduling: bool,
     /// It uses routes.
@@ -149,6 +151,9 @@ impl User {
             }
             Command::Create(service) if self.files => {
                 Command::Create(with_files(service, state, rng))
+            }
+            Command::Create(service) if self.bind_mounts => {
+                Command::Create(volumes::bound(&volumes::give(&service, rng)))
             }
             Command::Create(service) if self.volumes => {
                 Command::Create(volumes::give(&service, rng))

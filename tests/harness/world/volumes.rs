@@ -12,12 +12,13 @@ use skep_manager::state::{
 use skep_manager::testing::Choice;
 use skep_manager::testing::{CopyReports, ErrorKind, Output, VolumeRequest, inspect_request};
 use skep_proto::assignment::AssignedTask;
+use skep_proto::backup::is_bind;
 use skep_proto::event::EventKind;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::node::{Node, NodeState};
+use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
+use skep_proto::spec::{Mount, MountSource, Propagation, ServiceSpec, VolumeUse};
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
 use skep_worker::testing::Uses;
@@ -31,11 +32,11 @@ use super::rng::Rng;
 use crate::builders;
 use crate::check::Check;
 
-/// A service that is created with one replica and this volume has no label, so the default policy applies.
+/// A service with this volume has no label, so the default policy applies.
 const UNLABELLED: &str = "rows";
 /// Services with these volumes wait for their data, by their label or by default.
 const WAITING: [&str; 3] = [UNLABELLED, "labelled", "own-{{.Task.Slot}}"];
-/// Services with this volume have `--lost-after`, so they may start empty when its node is lost or drained.
+/// Services with this volume have `--on-volume-loss empty`.
 pub(super) const DISPOSABLE: &str = "cache";
 
 /// What happened to volumes, so that a test can tell that something did.
@@ -69,10 +70,6 @@ pub(super) struct Disks {
     pub(super) excused: BTreeSet<String>,
     /// Those that a task then did not get.
     emptied: BTreeSet<String>,
-    /// For each placed task, whether its service had several replicas at that time.
-    placed_among_replicas: BTreeMap<TaskId, bool>,
-    /// Writes that the default policy of replicas, together with a fault, allows their slot to leave behind.
-    dispensable: BTreeSet<TaskId>,
     /// The tasks that have started without the earlier writes of their slot.
     pub(super) failed_over: BTreeSet<TaskId>,
     pub(super) summary: VolumeSummary,
@@ -82,9 +79,11 @@ pub(super) struct Disks {
 pub(super) fn give(service: &Service, rng: &mut Rng) -> Arc<Service> {
     let mut spec = ServiceSpec::clone(&service.spec);
     let name = WAITING.get(rng.index(4)).copied().unwrap_or(DISPOSABLE);
-    spec.lost_after = (name == DISPOSABLE).then_some(Duration::from_secs(3));
-    // Replicas that share a name do not wait by default.
-    if name == "labelled" || name == UNLABELLED && spec.mode.replicas() != Some(1) {
+    if name == DISPOSABLE {
+        spec.lost_after = Some(Duration::from_secs(3));
+        spec.labels
+            .insert(ON_VOLUME_LOSS.label.into(), "empty".into());
+    } else if name == "labelled" {
         spec.labels
             .insert(ON_VOLUME_LOSS.label.into(), "wait".into());
     }
@@ -97,6 +96,24 @@ pub(super) fn give(service: &Service, rng: &mut Rng) -> Arc<Service> {
             target: "/data".into(),
             read_only: rng.in_thousand(150),
         }];
+    }
+    Arc::new(builders::service(service.id.bits(), spec))
+}
+
+/// Replaces a volume whose policy is the default by a bind mount.
+pub(super) fn bound(service: &Service) -> Arc<Service> {
+    let mut spec = ServiceSpec::clone(&service.spec);
+    for mount in &mut spec.task.container.mounts {
+        if let Some(name) = mount
+            .data_source()
+            .filter(|name| ![DISPOSABLE, "labelled"].contains(name))
+        {
+            mount.source = MountSource::Bind {
+                path: format!("/srv/{name}"),
+                propagation: Propagation::default(),
+                recursive: true,
+            };
+        }
     }
     Arc::new(builders::service(service.id.bits(), spec))
 }
@@ -116,26 +133,21 @@ pub(super) fn choice(rng: &mut Rng) -> Choice {
     }
 }
 
-/// Returns the volume of a task, and whether it is writable.
+/// Returns the volume or bind mount of a task, and whether it is writable.
 pub(super) fn volume_of(task: &AssignedTask) -> Option<(String, bool)> {
     let mount = task.spec.container.mounts.first()?;
-    let MountSource::Volume(volume) = &mount.source else {
-        return None;
-    };
-    let name = volume
-        .name
-        .as_ref()?
+    let name = mount
+        .data_source()?
         .replace("{{.Task.Slot}}", &task.slot.to_string());
     Some((name, !mount.read_only))
 }
 
-fn has_replicas(service: &Service) -> bool {
-    service.spec.mode.replicas() > Some(1)
-}
-
 impl Disks {
     pub(super) fn names(&self, node: NodeId) -> Vec<String> {
-        let here = self.copies.keys().filter(|it| it.0 == node);
+        let here = self
+            .copies
+            .keys()
+            .filter(|it| it.0 == node && !is_bind(&it.1));
         here.map(|it| it.1.clone()).collect()
     }
 
@@ -148,32 +160,10 @@ impl Disks {
 
     /// Notes the faults and commands that allow a loss, and the tasks that have taken another slot. Returns whether the
     /// entry is a user's choice of a copy.
-    pub(super) fn observe(&mut self, before: &State, state: &State, entry: &LogEntry) -> bool {
-        for task in state.tasks().filter(|task| task.node.is_some()) {
-            let entry = self.placed_among_replicas.entry(task.id);
-            entry.or_insert_with(|| {
-                state
-                    .service(task.service)
-                    .is_some_and(|service| has_replicas(service))
-            });
-        }
-        for ((id, name), copy) in &self.copies {
-            let is_away = |node: &Arc<Node>| {
-                node.status.state == NodeState::Down
-                    || node.spec.availability.drains()
-                    || before
-                        .node(*id)
-                        .is_some_and(|it| it.spec.labels != node.spec.labels)
-            };
-            if state
-                .node(*id)
-                .is_none_or(|it| name == DISPOSABLE && is_away(it))
-            {
+    pub(super) fn observe(&mut self, state: &State, entry: &LogEntry) -> bool {
+        for (id, name) in self.copies.keys() {
+            if name == DISPOSABLE || state.node(*id).is_none() {
                 self.excused.insert(name.clone());
-            }
-            if name == UNLABELLED && state.node(*id).is_some_and(is_away) {
-                let writes = self.writes_of_added_replicas(state);
-                self.dispensable.extend(writes.intersection(copy));
             }
         }
         for (id, (name, user)) in &mut self.started {
@@ -207,26 +197,6 @@ impl Disks {
         self.excused.insert(name.clone());
         self.chosen.insert(name.clone());
         true
-    }
-
-    /// Returns the writes of the slots that share [`UNLABELLED`] after a scale-up, and have no policy of their own.
-    /// A slot that has written as the only replica keeps waiting.
-    fn writes_of_added_replicas(&self, state: &State) -> BTreeSet<TaskId> {
-        let mut found = BTreeSet::new();
-        for ((name, user), writes) in &self.expected {
-            let has_default = state.service_named(&user.service).is_some_and(|service| {
-                has_replicas(service) && !service.spec.labels.contains_key(ON_VOLUME_LOSS.label)
-            });
-            // After a restore, a slot also has the writes of others that shared its copy.
-            let was_alone = |write: &TaskId| {
-                self.started[write].1 == *user
-                    && self.placed_among_replicas.get(write) == Some(&false)
-            };
-            if name == UNLABELLED && has_default && !writes.iter().any(was_alone) {
-                found.extend(writes);
-            }
-        }
-        found
     }
 
     /// Notes the use of a copy, as a node does when it creates a container. That container may never run.
@@ -275,11 +245,7 @@ impl Disks {
             .or_default();
         if expected.is_subset(copy) {
             self.summary.kept += u64::from(!expected.is_empty());
-        } else if self.excused.contains(&name)
-            || expected
-                .difference(copy)
-                .all(|write| self.dispensable.contains(write))
-        {
+        } else if self.excused.contains(&name) {
             self.failed_over.insert(task.id);
             self.summary.emptied += 1;
             self.emptied.insert(name);
@@ -313,9 +279,10 @@ impl Disks {
 
     fn report(&self, machine: &Machine, name: &str) -> Option<CopyReport> {
         let key = (machine.node, name.to_owned());
+        let empty = self.copies.get(&key).map(BTreeSet::is_empty);
         let mut report = CopyReport {
             name: name.to_owned(),
-            empty: self.copies.get(&key)?.is_empty(),
+            empty: empty.or(is_bind(name).then_some(true))?,
             ..Default::default()
         };
         let uses = self.uses.get(&key);

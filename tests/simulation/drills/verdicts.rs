@@ -82,8 +82,10 @@ impl World {
         spec.update.monitor = Duration::from_millis(case.monitor);
         spec.task.restart.delay = Duration::from_secs(1);
         if let Some(allowed) = case.volume {
-            spec.labels
-                .insert("drill.allow-empty-volumes".into(), allowed.to_string());
+            if allowed {
+                spec.labels
+                    .insert("skep.on-volume-loss".into(), "empty".into());
+            }
             let name = Some("rows".into());
             spec.task.container.mounts.push(Mount {
                 source: MountSource::Volume(VolumeUse {

@@ -62,13 +62,13 @@ fn only_a_local_directory_forbids_another_node() {
 }
 
 #[test]
-fn a_task_waits_only_for_a_local_directory_and_only_on_request() {
-    for (is_local, waits) in [(true, false), (false, true)] {
-        let mut bench = on_directory(is_local, waits);
-        bench.lose(1);
-        assert_eq!(bench.places(), [2]);
-    }
-    let mut bench = on_directory(true, true);
+fn a_task_waits_only_for_a_local_directory() {
+    let mut bench = on_directory(true, false);
     bench.lose(1);
     bench.waits_with("node-1, which has volume rows");
+
+    let mut bench = on_directory(false, true);
+    bench.set(1, skep_proto::node::Availability::Drain);
+    bench.converge();
+    assert_eq!(bench.places(), [2]);
 }

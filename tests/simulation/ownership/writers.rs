@@ -1,6 +1,5 @@
 //! Who may write to a copy, and where a task with a bind mount goes.
 
-use skep_proto::level::KNOWN;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::spec::{Mount, Propagation};
 
@@ -59,20 +58,6 @@ fn a_start_first_update_stops_first_unless_the_volume_has_many_writers() {
             "{replicas} {writers:?}"
         );
     }
-}
-
-#[test]
-fn a_service_from_before_level_8_keeps_its_order_until_it_asks_for_one_writer() {
-    let mut bench = database(2, 1, plain);
-    bench.edit_cluster(|cluster| cluster.feature_level = 7);
-    bench.revise(start_first);
-    bench.edit_cluster(|cluster| cluster.feature_level = KNOWN);
-    // This also checks that a snapshot keeps the record.
-    bench.inspects(1, |_| {});
-    assert!(overlaps_in_update(&mut bench.clone()));
-
-    bench.change(option("volume-writers", "one"));
-    assert!(!overlaps_in_update(&mut bench));
 }
 
 #[test]
@@ -152,11 +137,8 @@ fn one_writer_is_refused_where_the_next_task_would_wait_for_good() {
     shared.other(1, |spec| with_volume(spec, "rows"));
     assert!(refusal(&shared, sole(&shared)).unwrap().contains("other.1"));
 
-    // Only a service from before level 8 starts first on a volume without saying so.
     let mut updating = alone.clone();
-    for level in [7, KNOWN] {
-        updating.edit_cluster(|cluster| cluster.feature_level = level);
-    }
+    updating.change(option("volume-writers", "many"));
     updating.change(next_version);
     assert!(
         refusal(&updating, sole(&updating))

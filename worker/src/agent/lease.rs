@@ -25,6 +25,11 @@ impl Leases {
         self.granted.send_replace(leases);
     }
 
+    /// Returns the end of the lease that the managers have last granted to a task.
+    pub(super) fn end_of(&self, task: TaskId) -> Option<Duration> {
+        self.granted.borrow().get(&task).copied()
+    }
+
     /// Waits until a task asks for a lease.
     pub(super) async fn requested(&self) {
         self.requested.notified().await;

@@ -87,7 +87,14 @@ fn awaits_variables(task: &AssignedTask, local: &Local) -> bool {
 /// it replaces may still have the disk, and files and devices may change during a restart delay.
 fn uses_node(task: &AssignedTask) -> bool {
     let privileges = &task.spec.container.privileges;
-    Mounts::of(task) == Mounts::Held || privileges.privileged || !privileges.devices.is_empty()
+    let takes_over = task
+        .data
+        .as_ref()
+        .is_some_and(|data| !data.volumes.is_empty());
+    Mounts::of(task) == Mounts::Held
+        || takes_over
+        || privileges.privileged
+        || !privileges.devices.is_empty()
 }
 
 /// A task that has ended releases its mounts before anything else.

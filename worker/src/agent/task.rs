@@ -31,6 +31,7 @@ use skep_proto::error::with_causes;
 
 mod admission;
 mod check;
+pub(super) mod data;
 mod exec;
 mod files;
 mod panic;
@@ -98,6 +99,7 @@ pub(crate) struct Driver<E, K> {
     pub(crate) local: Local,
     pub(crate) condition: TaskCondition,
     pub(crate) port_check: ports::PortCheck,
+    pub(crate) writes: data::Writes,
 }
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
@@ -110,9 +112,10 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             self.renew_note();
         }
         loop {
-            self.release_data_if_ended();
             let wanted = self.wanted.borrow_and_update().clone();
             let task = wanted.as_ref().map(|order| order.task.as_ref());
+            self.report_data(task).await;
+            self.release_data_if_ended();
             let contents = wanted.as_ref().map(|order| &order.contents);
             self.local.contents = contents
                 .into_iter()
@@ -451,6 +454,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 }
                 None
             }
+            () = self.writes.changed(), if running => None,
             () = time => None,
         };
         if let Some(exit) = exit {

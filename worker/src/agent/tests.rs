@@ -146,6 +146,7 @@ pub(crate) fn task(desired: TaskState) -> AssignedTask {
         auth: None,
         files: Vec::new(),
         surroundings: None,
+        data: None,
     }
 }
 

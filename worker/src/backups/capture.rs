@@ -69,6 +69,8 @@ struct Source {
     identity: (u64, u64),
     /// The IDs of the containers that use the volume.
     users: BTreeSet<String>,
+    /// Where containers mount the volume. That is not `mounted` if the volume binds a directory.
+    content: Option<PathBuf>,
 }
 
 impl Source {
@@ -91,6 +93,7 @@ impl Source {
             path,
             identity: (about.dev(), about.ino()),
             users,
+            content: (!is_bind(name)).then(|| backups.0.volumes.path_of(name)),
         })
     }
 
@@ -100,7 +103,7 @@ impl Source {
 
     fn is_written_by(&self, container: &Container) -> bool {
         let overlaps = |other: &Path| {
-            let mut paths = [&self.mounted, &self.path].into_iter();
+            let mut paths = [&self.mounted, &self.path].into_iter().chain(&self.content);
             paths.any(|own| own.starts_with(other) || other.starts_with(own))
         };
         let mounts = container.mounts().iter();

@@ -1,18 +1,20 @@
 //! Runs the commands that dump a database and load it again, in the container of a task.
 
+use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use skep_proto::ids::TaskId;
 use skep_proto::wire;
 use skep_runtime::runtime::{Container, ExecPlan, Privileges, Process, Streams};
-use tokio::io::AsyncReadExt;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::stream::{CHUNK, Consumer, MAX_PRODUCER_SILENCE, Producer, Verdict};
 use super::{
-    BackupError, Backups, Repository, blocking, listeners, origin, restic, snapshot, staging,
+    BackupError, Backups, Repository, blocking, check_space, create_private, listeners, origin,
+    restic, snapshot, staging,
 };
 
 /// Otherwise `pg_dump | gzip` and `pg_dump >file; cat file` would succeed when `pg_dump` fails. An old dash lacks
@@ -125,23 +127,76 @@ fn no_pipe() -> BackupError {
     BackupError::Failed("the command has no pipes".to_owned())
 }
 
-/// Saves the output of a command in place of the sources of `entry`.
+/// The output of a dump command, on disk until it is saved with the files of the other sources.
+pub(super) struct Staged {
+    directory: PathBuf,
+    pub(super) tag: Option<&'static str>,
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        skep_fs::cleanup::start(vec![self.directory.clone()], skep_fs::tree::remove);
+    }
+}
+
+impl Staged {
+    pub(super) fn file(&self) -> PathBuf {
+        self.directory.join(snapshot::DUMP_FILE)
+    }
+
+    async fn write(&self, mut producer: Producer) -> Result<(), BackupError> {
+        let path = self.file();
+        let failed = |error| BackupError::files("write", &path, &error);
+        let stalled = |_| BackupError::Refused("the dump command has stalled".to_owned());
+        create_private(&self.directory)?;
+        let mut file = tokio::fs::File::create(&path).await.map_err(failed)?;
+
+        let (mut buffer, mut is_empty) = (vec![0; CHUNK], true);
+        loop {
+            let read = timeout(MAX_PRODUCER_SILENCE, producer.output.read(&mut buffer)).await;
+            let count = read.map_err(stalled)?.map_err(failed)?;
+            if count == 0 {
+                break;
+            }
+            check_space(&self.directory, count as u64, "the dump")?;
+            file.write_all(&buffer[..count]).await.map_err(failed)?;
+            is_empty = false;
+        }
+        file.flush().await.map_err(failed)?;
+
+        timeout(MAX_PRODUCER_SILENCE, producer.verdict)
+            .await
+            .map_err(stalled)??;
+        if is_empty {
+            return Err(BackupError::Refused(
+                "the dump command has printed nothing".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Saves the output of a command in place of the sources of `entry`, and the files of those that it does not cover.
 pub(super) async fn save(
     backups: &Backups,
     repository: &Repository<'_>,
     mut entry: wire::BackupEntry,
     dump: wire::TaskCommand,
+    max_pause: Duration,
 ) -> Result<wire::SaveSnapshotResponse, BackupError> {
     repository
         .activity
         .enter("saving the output of the dump command");
-    backups.discard_staging(&entry.service).await?;
+    if entry.files.is_empty() {
+        backups.discard_staging(&entry.service).await?;
+    }
 
     let node = backups.clone();
     let entry = blocking(move || {
         node.check_current(&Vec::from_iter(entry.sources.keys().cloned()))?;
         entry.dump = true;
-        for (source, size) in &mut entry.sources {
+        let dumped = entry.sources.iter_mut();
+        for (source, size) in dumped.filter(|(source, _)| !entry.files.contains(source)) {
             let path = node.path_of(source)?;
             if !path.is_dir() {
                 return Err(BackupError::Refused(format!(
@@ -165,13 +220,19 @@ pub(super) async fn save(
         output: process.output.take().ok_or_else(no_pipe)?,
         verdict: verdict(process, "dump", FirstError::default()),
     };
-    repository
-        .save_stream(
-            &entry,
-            snapshot::DUMP_FILE,
-            listens.then_some(snapshot::LISTENS),
-            producer,
-        )
+    let tag = listens.then_some(snapshot::LISTENS);
+    if entry.files.is_empty() {
+        return repository
+            .save_stream(&entry, snapshot::DUMP_FILE, tag, producer)
+            .await;
+    }
+
+    // The files come second, so they have all that the dump refers to.
+    let directory = backups.0.volumes.temporary_path();
+    let staged = Staged { directory, tag };
+    staged.write(producer).await?;
+    backups
+        .save_files(repository, entry, max_pause, Some(&staged))
         .await
 }
 

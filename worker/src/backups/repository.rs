@@ -272,8 +272,14 @@ impl<'a> Repository<'a> {
         &self,
         entry: &wire::BackupEntry,
         directories: &Directories,
+        dump: Option<&super::dump::Staged>,
     ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let mut job = Job::default();
+        if let Some(dump) = dump {
+            job.args.extend(dump.tag.map(|tag| format!("--tag={tag}")));
+            job.args.push(snapshot::DUMP_FILE.to_owned());
+            job.data.push((snapshot::DUMP_FILE.to_owned(), dump.file()));
+        }
         for (source, directory) in directories {
             for path in snapshot::paths_of(source) {
                 job.data.push((path.clone(), directory.join(&path)));

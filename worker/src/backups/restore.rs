@@ -41,6 +41,8 @@ pub(crate) struct Restore {
     sources: BTreeMap<String, u64>,
     /// The name in the backup of each source that has another there.
     stored_as: BTreeMap<String, String>,
+    /// The volume that binds each directory. Such a volume is restored as its directory.
+    bound_by: BTreeMap<String, String>,
     is_dump: bool,
     /// The task that has loaded the dump has stopped.
     is_loaded: bool,
@@ -68,16 +70,48 @@ fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
+/// Replaces each source that binds a directory with that directory, and returns the volumes by their directories. A drill
+/// gets plain copies of them.
+fn as_directories(backups: &Backups, message: &mut wire::NodeRestore) -> BTreeMap<String, String> {
+    let mut bound_by = BTreeMap::new();
+    let volumes = message
+        .sources
+        .keys()
+        .filter(|source| !is_bind(source) && !message.drill);
+    for name in Vec::from_iter(volumes.cloned()) {
+        let known = backups
+            .0
+            .volumes
+            .bound_directory(&name, &Default::default());
+        let known = known.map(|path| path.to_string_lossy().into_owned());
+        let Some(directory) = known.or_else(|| message.directories.remove(&name)) else {
+            continue;
+        };
+
+        let size = message.sources.remove(&name).unwrap_or_default();
+        let stored = message
+            .stored_as
+            .remove(&name)
+            .unwrap_or_else(|| name.clone());
+        message.sources.insert(directory.clone(), size);
+        message.stored_as.insert(directory.clone(), stored);
+        bound_by.insert(directory, name);
+    }
+    bound_by
+}
+
 impl Restore {
     pub(crate) async fn open(
         backups: &Backups,
-        message: wire::NodeRestore,
+        mut message: wire::NodeRestore,
     ) -> Result<Self, BackupError> {
         let invalid = |error: &dyn ToString| BackupError::Refused(error.to_string());
         let id = wire::request_id(&message.id).map_err(|error| invalid(&error))?;
         for name in message.sources.keys().filter(|source| !is_bind(source)) {
             validate::volume_name("sources", name).map_err(|error| invalid(&error))?;
         }
+
+        let bound_by = as_directories(backups, &mut message);
 
         let lock = {
             let mut locks = backups.0.restores.lock();
@@ -90,6 +124,7 @@ impl Restore {
             number: message.number,
             sources: message.sources,
             stored_as: message.stored_as,
+            bound_by,
             is_dump: message.dump,
             is_loaded: message.loaded,
             is_drill: message.drill,
@@ -189,9 +224,14 @@ impl Restore {
         id: &str,
     ) -> Result<BTreeMap<String, String>, BackupError> {
         if self.is_dump && !self.is_loaded {
-            return self.step(Self::prepare_load).await;
+            let copies = self.step(Self::prepare_load).await?.into_iter();
+            let name_of = |source: String| self.bound_by.get(&source).cloned().unwrap_or(source);
+            return Ok(copies
+                .map(|(source, copy)| (name_of(source), copy))
+                .collect());
         }
         if self.is_dump {
+            self.fetch_beside_dump(repository, id).await?;
             self.stage_when_unused().await?;
         } else if self.step(Self::prepare).await? {
             let snapshot = repository.snapshot(id).await?;
@@ -408,7 +448,10 @@ impl Restore {
         let names = Vec::from_iter(self.volumes().filter(|name| exists(&self.staged(name))));
         let binds = Vec::from_iter(self.binds().filter(|path| exists(&self.downloaded(path))));
 
-        for name in &names {
+        let bound = binds
+            .iter()
+            .filter_map(|directory| self.bound_by.get(*directory));
+        for name in names.iter().copied().chain(bound) {
             volumes.check_stopped(name)?;
         }
         // The leader replaces the tasks that only read, once the new copy is there.

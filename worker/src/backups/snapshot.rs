@@ -91,6 +91,7 @@ pub(super) fn arguments(entry: &wire::BackupEntry) -> Vec<String> {
         format!("revision={}", entry.revision),
     ];
     tags.extend(entry.dump.then(|| "dump".to_owned()));
+    tags.extend((entry.files.iter()).map(|source| format!("files={}", encode(source))));
     tags.extend(
         entry
             .images
@@ -170,6 +171,7 @@ impl Snapshot {
             sources: by_source("source")?,
             origins: by_source("origin")?,
             dump: self.has("dump"),
+            files: values("files").map(decode).collect::<Option<_>>()?,
             revision: revision.unwrap_or(0),
             images: values("image").map(decode).collect::<Option<_>>()?,
             id: self.id.clone(),
@@ -192,6 +194,7 @@ mod tests {
             slots: vec!["1".to_owned(), "2".to_owned()],
             time_ms: 7,
             dump: true,
+            files: vec![path.to_owned()],
             revision: 9,
             images: vec!["sha256:ab".to_owned()],
             sources: [("rows".to_owned(), 1), (path.to_owned(), 2)].into(),

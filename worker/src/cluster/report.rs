@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
-use skep_proto::assignment::Report;
+use skep_proto::assignment::{Report, TaskData};
 use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
@@ -31,6 +31,7 @@ struct Inner {
     tasks: Tracked<TaskId, TaskStatus>,
     /// Sent with the statuses, which change with them.
     conditions: BTreeMap<TaskId, TaskCondition>,
+    data: Tracked<TaskId, TaskData>,
     networks: Tracked<NetworkId, u64>,
     images: Vec<Digest>,
     images_sent: Option<Vec<Digest>>,
@@ -128,6 +129,12 @@ impl Outbox {
         self.task(task, status);
     }
 
+    /// Changes what is reported about the mounts of a task.
+    pub(crate) fn edit_data(&self, task: TaskId, edit: impl FnOnce(&mut TaskData)) {
+        edit(self.inner().data.now.entry(task).or_default());
+        self.changed.notify_one();
+    }
+
     pub(crate) fn condition_of(&self, task: TaskId) -> TaskCondition {
         self.inner()
             .conditions
@@ -142,6 +149,8 @@ impl Outbox {
         inner.conditions.remove(&task);
         inner.tasks.now.remove(&task);
         inner.tasks.sent.remove(&task);
+        inner.data.now.remove(&task);
+        inner.data.sent.remove(&task);
     }
 
     pub(crate) fn status_of(&self, task: TaskId) -> Option<TaskStatus> {
@@ -258,6 +267,7 @@ impl Outbox {
     pub(crate) fn tell_anew(&self) {
         let mut inner = self.inner();
         inner.tasks.sent.clear();
+        inner.data.sent.clear();
         inner.volumes_sent = None;
         drop(inner);
         self.changed.notify_one();
@@ -282,6 +292,7 @@ impl Outbox {
             volumes,
             taken_ports,
             tasks: inner.tasks.unsent(MAX_TASKS),
+            data: inner.data.unsent(usize::MAX),
             networks: inner.networks.unsent(usize::MAX),
             images,
             network: inner
@@ -302,6 +313,7 @@ impl Outbox {
         let mut inner = self.inner();
         if let Some(report) = inner.in_flight.take() {
             inner.tasks.committed(report.tasks);
+            inner.data.committed(report.data);
             inner.networks.committed(report.networks);
             if report.images.is_some() {
                 inner.images_sent = report.images;

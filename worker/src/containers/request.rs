@@ -38,6 +38,8 @@ pub struct ContainerRequest {
     pub host_network: bool,
     /// The containers that its `--pid` and `--ipc` name.
     pub joins: Joins,
+    /// The anonymous volumes that it takes over from a predecessor, by their targets.
+    pub kept_volumes: BTreeMap<String, String>,
 }
 
 /// The running containers whose namespaces a container joins.

@@ -41,6 +41,7 @@ pub(super) fn request(id: TaskId, name: &str, spec: &StandaloneSpec) -> Containe
         auth: None,
         addresses: Vec::new(),
         host_network: false,
+        kept_volumes: Default::default(),
         joins: Default::default(),
     }
 }

@@ -6,7 +6,7 @@ use std::fs;
 use skep_proto::time::WallTime;
 use skep_proto::validate;
 
-use super::record::VolumeDir;
+use super::record::{KEPT, VolumeDir};
 use super::uses::original_name;
 use super::{Volume, VolumeError, Volumes};
 
@@ -32,7 +32,7 @@ impl Volumes {
         Ok(found)
     }
 
-    /// Lists the names of the named volumes in ascending order. Blocks.
+    /// Lists the names of the named volumes, and of those that slots have kept, in ascending order. Blocks.
     ///
     /// # Errors
     /// [`VolumeError::Files`].
@@ -48,7 +48,7 @@ impl Volumes {
     /// Like [`Self::names`], without the volumes that plugins merely list.
     fn own_names(&self) -> Result<Vec<String>, VolumeError> {
         let named = |dir: &VolumeDir| match dir.read() {
-            Ok(record) => !record.is_anonymous(),
+            Ok(record) => !record.is_anonymous() || record.labels.contains_key(KEPT),
             Err(VolumeError::Unknown(_)) => false,
             // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
             Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),

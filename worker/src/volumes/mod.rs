@@ -17,7 +17,8 @@
 //! Which users have stopped is in memory, and found again from their containers. All else is on disk, so a daemon that
 //! ends at any point leaves what the next one understands: a volume appears and goes by one rename, and a copy into one is
 //! finished or taken back. This module
-//! never removes content that was not asked to be removed, save that of a nameless volume, which goes with its task.
+//! never removes content that was not asked to be removed, save that of an anonymous volume, which goes with its task
+//! unless its slot keeps it.
 
 mod anonymous;
 mod backups;
@@ -48,6 +49,7 @@ pub(crate) mod transfer;
 pub(crate) mod uses;
 mod view;
 mod writers;
+mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -92,6 +94,7 @@ struct Inner {
     inventory: inventory::Inventory,
     shares: parking_lot::Mutex<shares::Shares>,
     writers: writers::Writers,
+    watches: writes::Watches,
 }
 
 /// A volume, as listed and inspected.
@@ -194,6 +197,7 @@ impl Volumes {
             inventory: inventory::Inventory::new(root),
             shares: parking_lot::Mutex::default(),
             writers: writers::Writers::default(),
+            watches: writes::Watches::default(),
         }));
         for place in volumes.places()? {
             // A missing user file must not delete an anonymous volume: its task does that when it is released.

@@ -21,6 +21,9 @@ const VIEW_PREFIX: &str = ".view-";
 /// Docker's label for an anonymous volume.
 pub const ANONYMOUS: &str = "com.docker.volume.anonymous";
 
+/// The label of an anonymous volume that has stayed with its slot.
+pub(super) const KEPT: &str = "skep.volume.kept";
+
 /// The record format version; a daemon leaves newer records untouched.
 const VERSION: u32 = 1;
 /// That of a plugin's volume, which an earlier release must not take for an empty directory.

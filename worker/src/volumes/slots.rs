@@ -16,7 +16,8 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 fn is_unused(volume: &Volume) -> bool {
-    volume.users.is_empty() && !volume.anonymous
+    volume.users.is_empty()
+        && (!volume.anonymous || volume.labels.contains_key(super::record::KEPT))
 }
 
 impl Volumes {

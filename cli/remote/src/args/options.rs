@@ -32,7 +32,8 @@ impl FromArgMatches for OptionArgs {
             };
 
             let value = Vec::from_iter(values.cloned()).join(option::SEPARATOR);
-            if value == option::AUTO {
+            // The managers take the end of a stack's backups only as an explicit request.
+            if value == option::AUTO && option.label != option::BACKUP.label {
                 labels.remove.push(option.label);
             } else {
                 labels.add.push((option.label, value));

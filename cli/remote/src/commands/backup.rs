@@ -135,6 +135,7 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
             append_only: args.append_only,
             cacert_secret: args.cacert_secret,
             check_schedule: args.check_schedule,
+            read_only: args.take_over.then_some(false),
         }),
         ..Default::default()
     };
@@ -173,6 +174,12 @@ async fn configure(client: &Client, args: ConfigArgs) -> anyhow::Result<ExitCode
     ] {
         output::line(&format!("{:18}{value}", format!("{name}:")))?;
     }
+    if settings.read_only() {
+        output::line(&format!(
+            "{:18}yes, until: skep backup config --take-over",
+            "Read-only:"
+        ))?;
+    }
     show_warnings(&response.warnings);
     if response.created {
         output::notice(
@@ -195,19 +202,31 @@ async fn services_with_data(client: &Client, stack: &str) -> anyhow::Result<Vec<
         "there is no stack \"{stack}\"; list the stacks with: skep stack ls"
     );
 
+    // Only the managers know of anonymous volumes.
+    let copies = client.query(rpc::LIST_COPIES).await?.copies;
+    let users = Vec::from_iter(copies.iter().flat_map(|copy| &copy.users));
+    let has_written = |name: &str| {
+        let mut mounting = users
+            .iter()
+            .filter(|user| user.on_loss() != wire::VolumeLoss::Unspecified);
+        mounting.any(|user| {
+            user.name == name
+                || user
+                    .name
+                    .rsplit_once('.')
+                    .is_some_and(|(service, _)| service == name)
+        })
+    };
+
     let mut names = Vec::new();
     for entry in entries {
         let service: Service = wire::message(entry.service, "service")?;
-        if service.spec.backed_up_mounts().next().is_some() {
-            names.push(service.spec.name.clone());
-        } else {
-            show_warnings(service.spec.left_out_of_backups().as_slice());
+        let spec = &service.spec;
+        if spec.backed_up_mounts().next().is_some() || has_written(&spec.name) {
+            names.push(spec.name.clone());
         }
     }
-    ensure!(
-        !names.is_empty(),
-        "no service of stack {stack} writes to a named local volume or a listed bind mount"
-    );
+    ensure!(!names.is_empty(), "no service of stack {stack} has data");
     Ok(names)
 }
 

@@ -8,6 +8,7 @@ mod cluster;
 mod host;
 mod join;
 mod machines;
+mod new_defaults;
 mod preflight;
 mod reboot;
 mod retire;

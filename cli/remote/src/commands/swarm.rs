@@ -258,11 +258,6 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
             ..Default::default()
         };
         client.call(rpc::SET_VOLUME_LOSS, &message).await?;
-    } else if args.stateful_lost_after.is_some() {
-        output::notice(
-            "Warning: after that time, a task whose node is lost starts elsewhere with an empty volume. To prevent \
-             that: skep swarm update --on-volume-loss wait",
-        );
     }
     output::line("Swarm updated.")?;
     if let Some(enabled) = args.autolock {

@@ -6,9 +6,7 @@ use std::process::ExitCode;
 
 use anyhow::bail;
 use serde::Serialize;
-use skep_deploy::rollout::{
-    ImageVolumeCheck, RolloutResult, Snapshot, explain, follow, result_of_error,
-};
+use skep_deploy::rollout::{RolloutResult, Snapshot, explain, follow, result_of_error};
 use skep_proto::rollout::{OutcomeState, Request};
 
 use super::client::Client;
@@ -99,19 +97,13 @@ impl Watch {
         request: Request,
     ) -> anyhow::Result<RolloutResult> {
         let deadline = super::deadline::after(self.wait.timeout);
-        let mut volumes = ImageVolumeCheck::new(request);
         let mut show = |snapshot: &Snapshot| {
-            volumes.observe(snapshot);
             if let Some(warning) = snapshot.warning() {
                 self.progress.notice(&format!("Warning: {warning}"));
             }
             self.show(snapshot)
         };
         let end = follow(client, service, request, deadline, &mut show).await?;
-
-        for warning in volumes.warnings(client, &end).await {
-            self.progress.notice(&format!("Warning: {warning}"));
-        }
         self.explanation = explain(client, service, &end).await;
         Ok(end)
     }

@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::drill::{ALLOW_EMPTY_VOLUMES, DrillKind};
+use skep_proto::backup::{is_bind, is_generated};
+use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::option::{ON_VOLUME_LOSS, VolumeLoss};
 use skep_proto::spec::{MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::Slot;
 
@@ -94,7 +96,7 @@ impl Census {
                 continue;
             };
             let task = &service.spec.task;
-            let stateful = task.is_stateful() || !service.spec.data_directories(task).is_empty();
+            let stateful = task.is_stateful();
             let wait = service
                 .spec
                 .lost_after
@@ -109,7 +111,7 @@ impl Census {
             let stays = returns
                 || copies.iter().any(|copy| copy.kind == CopyUse::Waits)
                 || service.spec.mode.is_global()
-                || local_volumes(&service.spec).any(|(_, volume)| volume.sticky);
+                || local_volumes(&service.spec).any(|volume| volume.sticky);
             let places = self.nodes.keys().filter(|to| !stays || **to == node);
             let volumes: BTreeSet<String> = places
                 .flat_map(|to| self.left_behind(&service.spec, *slot, (node, *to), self))
@@ -133,11 +135,7 @@ impl Census {
         (from, to): (NodeId, NodeId),
         now: &Self,
     ) -> Vec<String> {
-        if spec
-            .labels
-            .get(ALLOW_EMPTY_VOLUMES)
-            .is_some_and(|value| value == "true")
-        {
+        if spec.options().on_volume_loss == Some(VolumeLoss::Empty) {
             return Vec::new();
         }
         let has = |name: &String| {
@@ -147,16 +145,24 @@ impl Census {
         };
         let empty = |name: &String| format!("the volume {name} empty");
         let copies = self.copies_of(spec, slot, from);
-        let by_name = local_volumes(spec).filter_map(|(target, volume)| {
-            let Some(name) = &volume.name else {
-                return Some(format!("the anonymous volume at {target} empty"));
-            };
+        let by_name = local_volumes(spec).filter_map(|volume| {
+            // An anonymous volume that is written to has a record.
+            let name = volume.name.as_ref()?;
             let per_task = name.contains(".Task.ID") || name.contains(".Task.Name");
             let is_recorded = !(copies.is_empty() || name.contains(".Node."));
             (per_task || !is_recorded && from != to && !has(name)).then(|| empty(name))
         });
         let by_record = copies.iter().filter_map(|copy| {
             let name = &copy.volume;
+            if is_bind(name) {
+                return (from != to && copy.kind != CopyUse::Shared)
+                    .then(|| format!("another node's directory {name}"));
+            }
+            // The anonymous volumes of replicas hold up no failover.
+            if copy.kind == CopyUse::Leaves && spec.mode.replicas() > Some(1) && is_generated(name)
+            {
+                return None;
+            }
             // The task may have gone to another node and back, where its outdated copy was then renamed.
             if now.has_set_aside(self, to, name) {
                 return Some(empty(name));
@@ -169,19 +175,7 @@ impl Census {
                 (!is_read_only(spec, name)).then(|| format!("another copy of the volume {name}"))
             }
         });
-        let directories = spec
-            .data_directories(&spec.task)
-            .into_iter()
-            .filter(|path| from != to && !self.is_shared(path, [from, to]));
-        let directories = directories.map(|path| format!("another node's directory {path}"));
-        by_name.chain(by_record).chain(directories).collect()
-    }
-
-    fn is_shared(&self, directory: &str, nodes: [NodeId; 2]) -> bool {
-        let [Some(one), Some(other)] = nodes.map(|node| self.nodes.get(&node)) else {
-            return false;
-        };
-        skep_proto::shares::is_same(&one.engine_labels, &other.engine_labels, directory)
+        by_name.chain(by_record).collect()
     }
 
     /// Whether a node has renamed its copy of a volume since the census `before`.
@@ -208,19 +202,22 @@ fn is_read_only(spec: &ServiceSpec, name: &str) -> bool {
 
 /// Whether the spec itself tells a node how to reach this shared volume, as the name of a plugin does.
 fn is_remote(spec: &ServiceSpec, name: &str) -> bool {
-    !local_volumes(spec).any(|(_, volume)| volume.name.as_deref() == Some(name))
+    !local_volumes(spec).any(|volume| volume.name.as_deref() == Some(name))
 }
 
-/// The volumes whose data is on the node, with their targets.
-fn local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = (&str, &VolumeUse)> {
+/// The volumes whose data is on the node.
+fn local_volumes(spec: &ServiceSpec) -> impl Iterator<Item = &VolumeUse> {
     spec.task.container.mounts.iter().filter_map(|mount| {
         let MountSource::Volume(volume) = &mount.source else {
             return None;
         };
-        volume.is_local().then_some((mount.target.as_str(), volume))
+        volume.is_local().then_some(volume)
     })
 }
 
 fn allow(service: &str) -> String {
-    format!("to allow that: skep service update --label-add {ALLOW_EMPTY_VOLUMES}=true {service}")
+    format!(
+        "to allow that: skep service update --{} empty {service}",
+        ON_VOLUME_LOSS.flag
+    )
 }

@@ -7,7 +7,6 @@ use anyhow::Context;
 use skep_client::{Client, rpc};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
-use skep_proto::ids::ServiceId;
 use skep_proto::task::Task;
 use skep_proto::wire;
 
@@ -24,7 +23,6 @@ pub async fn now(client: &Client) -> anyhow::Result<Census> {
 pub async fn before(client: &Client, plan: &wire::DrillPlan) -> anyhow::Result<Census> {
     let (mut census, tasks) = with_tasks(client).await?;
     add_copies(client, &mut census).await?;
-    add_image_volumes(client, &mut census, plan).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
     Ok(census.without_unsteady(&tasks, &touched, wall_time()))
@@ -40,7 +38,6 @@ pub async fn plan_warnings(
     let task = plan.task.as_ref().map(|task| wire::id(task, "task"));
     let mut census = now(client).await?;
     add_copies(client, &mut census).await?;
-    let unknown = add_image_volumes(client, &mut census, plan).await.err();
     let cluster = client.query(rpc::GET_CLUSTER);
     let spec: ClusterSpec = wire::message(cluster.await?.spec, "spec")?;
     let fault = PlannedFault {
@@ -49,9 +46,7 @@ pub async fn plan_warnings(
         node: wire::id(&plan.node, "node")?,
         task: task.transpose()?,
     };
-    let mut warnings = census.at_risk(fault, spec.stateful_lost_after);
-    warnings.extend(unknown.map(|error| format!("{error:#}")));
-    Ok(warnings)
+    Ok(census.at_risk(fault, spec.stateful_lost_after))
 }
 
 /// Adds the records of volumes.
@@ -70,25 +65,6 @@ async fn add_copies(client: &Client, census: &mut Census) -> anyhow::Result<()> 
             };
             census.add_copy(&user.name, &copy.name, node, kind);
         }
-    }
-    Ok(())
-}
-
-/// Adds the volumes that images declare, for the services that the drill touches.
-async fn add_image_volumes(
-    client: &Client,
-    census: &mut Census,
-    plan: &wire::DrillPlan,
-) -> anyhow::Result<()> {
-    for service in &plan.services {
-        let id: ServiceId = wire::id(&service.id, "service")?;
-        let request = wire::AnonymousVolumesRequest {
-            service: id.to_string(),
-        };
-        let response = client.call(rpc::ANONYMOUS_VOLUMES, &request).await;
-        let name = &service.name;
-        let response = response.with_context(|| format!("cannot list the volumes of {name}"))?;
-        census.add_anonymous_volumes(id, response.targets);
     }
     Ok(())
 }

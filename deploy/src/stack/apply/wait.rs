@@ -7,7 +7,7 @@ use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Request, RequestKind, Until};
 
 use super::session::{ServiceSummary, Session};
-use crate::rollout::{ImageVolumeCheck, RolloutResult, Snapshot, explain, follow, result_of_error};
+use crate::rollout::{RolloutResult, Snapshot, explain, follow, result_of_error};
 use crate::stack::desired::Condition;
 
 /// Waits for the services of a deploy.
@@ -77,10 +77,8 @@ impl Waiter<'_> {
             until,
             ..Request::new(of.revision, of.kind)
         };
-        let mut volumes = ImageVolumeCheck::new(request);
         let mut shown = String::new();
         let mut show = |snapshot: &Snapshot| {
-            volumes.observe(snapshot);
             if let Some(warning) = snapshot.warning().filter(|_| until == Until::Stays) {
                 self.session.observer.notice(&format!("Warning: {warning}"));
             }
@@ -113,15 +111,7 @@ impl Waiter<'_> {
             &mut show,
         )
         .await;
-        let end = end.unwrap_or_else(|error| result_of_error(&error));
-        // A dependency is watched a second time, together with all other services.
-        if until == Until::Stays {
-            for warning in volumes.warnings(self.session.client, &end).await {
-                self.session.observer.notice(&format!("Warning: {warning}"));
-            }
-        }
-
-        end
+        end.unwrap_or_else(|error| result_of_error(&error))
     }
 
     async fn watch(&self, of: &WatchedService, until: Until) -> RolloutResult {

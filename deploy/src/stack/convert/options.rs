@@ -32,7 +32,7 @@ pub(super) fn apply(
     let mut given = Vec::new();
     for option in option::ALL {
         let items = items(fields, option, |text| match text {
-            _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
+            _ if text.eq_ignore_ascii_case(option::AUTO) => Ok(auto(option)),
             _ if option.label == AFFINITY.label => rules(text).map(Some),
             _ if option.label == option::ROUTE.label => routes(text, secrets, &full_name).map(Some),
             _ if option.values.is_empty() => Ok(Some(text.trim().to_owned())),
@@ -54,16 +54,22 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// Gives a service with data those backup options of the stack that its `own` keys and its labels do not set.
+/// Returns the label for the value `auto`. That of the backup schedule is a request to end it, unlike a missing key.
+fn auto(option: &ServiceOption) -> Option<String> {
+    (option.label == option::BACKUP.label).then(|| option::AUTO.to_owned())
+}
+
+/// Gives a service that may have data those backup options of the stack that its `own` keys and its labels do not set.
 pub(super) fn inherit(
     stack: &Fields<'_>,
     own: Option<&Node>,
     spec: &mut ServiceSpec,
 ) -> Result<(), ComposeError> {
-    let has_data = spec.backed_up_mounts().next().is_some();
+    // The image may declare a volume, which only a job does not keep.
+    let may_have_data = spec.backed_up_mounts().next().is_some() || !spec.mode.is_job();
     for option in &option::STACK_OPTIONS {
         let value = stack.read(option.key, |text| match text.trim() {
-            text if text.eq_ignore_ascii_case(option::AUTO) => Ok(None),
+            text if text.eq_ignore_ascii_case(option::AUTO) => Ok(auto(option)),
             text => option.check(text).map(|()| Some(text.to_owned())),
         })?;
         let is_set = own.is_some_and(|own| own.get(option.key).is_some())
@@ -72,13 +78,8 @@ pub(super) fn inherit(
             continue;
         };
 
-        if has_data {
+        if may_have_data {
             spec.labels.insert(option.label.to_owned(), value);
-        } else if option.label == option::BACKUP.label
-            && let Some(warning) = spec.left_out_of_backups()
-        {
-            // The manager warns only of the services that have a schedule.
-            stack.warn(option.key, warning);
         }
     }
     Ok(())

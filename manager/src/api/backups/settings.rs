@@ -71,7 +71,10 @@ impl Control {
             .settings
             .filter(|changes| *changes != wire::BackupSettings::default())
         {
-            let new = read_settings(changes, settings.unwrap_or_default());
+            let mut new = read_settings(changes, settings.unwrap_or_default());
+            // Only a recovery sets this, and a repository that the user names anew is the cluster's own.
+            new.is_read_only &=
+                state.backups_are_read_only() && state.is_backup_repository(&new.repository);
             check(&new).map_err(Status::invalid_argument)?;
             let opened = async {
                 calls
@@ -89,17 +92,16 @@ impl Control {
 
             // The first backup shows that the repository can be written to.
             let store = |state: &State| {
-                let mut operations = vec![
-                    Edit::Settings(Some(Arc::new(new.clone()))).into(),
-                    runs::request(state, CLUSTER),
-                ];
+                let mut operations = vec![Edit::Settings(Some(Arc::new(new.clone()))).into()];
+                operations.extend((!new.is_read_only).then(|| runs::request(state, CLUSTER)));
                 if !state.is_backup_repository(&new.repository) {
                     operations.extend(runs::restart_all(state));
                 }
                 Ok(operations)
             };
             self.change_backups(&message.request, &store).await?;
-            response.run = Some(runs::requested_run(&self.store.stale(), CLUSTER));
+            response.run =
+                (!new.is_read_only).then(|| runs::requested_run(&self.store.stale(), CLUSTER));
             settings = Some(new);
         }
 
@@ -125,6 +127,7 @@ impl Control {
         let mut settings = state.backup_settings().cloned().unwrap_or_default();
         let stored = calls::repository(state, &settings).unwrap_or_default();
         settings.repository = given.location;
+        settings.is_read_only = state.has(skep_proto::level::Feature::BackupTakeover);
 
         let mut changes = Vec::new();
         for (purpose, name, old, new) in [

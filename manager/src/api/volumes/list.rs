@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::time::WallTime;
 use skep_proto::wire::CopyStatus;
 use skep_proto::wire::{self, WireId};
 
 use crate::plan::volumes;
-use crate::state::volumes::{Binding, Presence, Volume};
+use crate::state::volumes::{Binding, Mount, Presence, Volume};
 use crate::state::{State, VolumeUser};
 
 /// Returns what a leader tells a node about its copies before a prune.
@@ -21,11 +22,14 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::L
     let is_asked = |it: &str| name.is_empty() || it == name;
     let mut copies = Vec::new();
     for (name, record) in state.all_volumes().filter(|it| is_asked(it.0)) {
+        // A bind mount or an anonymous volume is data only once it is written to.
+        let is_named = !is_bind(name) && record.anonymous.is_none();
+        let is_hidden = |mount: &Mount| mount.is_unwritten && !is_named;
         let mut users: BTreeMap<NodeId, BTreeSet<&VolumeUser>> = BTreeMap::new();
         let placed = record
             .mounts
             .iter()
-            .filter(|((user, _), _)| !record.users.contains_key(user));
+            .filter(|((user, _), mount)| !record.users.contains_key(user) && !is_hidden(mount));
         for (user, binding) in placed
             .map(|((user, _), it)| (user, &it.binding))
             .chain(&record.users)
@@ -35,9 +39,11 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::L
         users.extend(
             record
                 .copies
-                .keys()
-                .filter(|it| !users.contains_key(it))
-                .map(|it| (*it, BTreeSet::new()))
+                .iter()
+                .filter(|(node, copy)| {
+                    !users.contains_key(node) && (is_named || copy.presence > Presence::Expected)
+                })
+                .map(|(node, _)| (*node, BTreeSet::new()))
                 .collect::<Vec<_>>(),
         );
         let asked = users

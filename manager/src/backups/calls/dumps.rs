@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::ids::{RequestId, TaskId};
+use skep_proto::level::Feature;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::wire::{self, WireId};
 use tonic::{Code, Status};
@@ -20,9 +21,7 @@ const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The percentage by which the dump after a load may be smaller. Dumps of the same data differ by a few percent: a load
 /// gives PostgreSQL's objects other IDs, and another order compresses differently.
-const UNCHECKED_TOLERANCE: u32 = 10;
-/// The user's check judges the data. The size only shows whether the service has kept anything.
-const CHECKED_TOLERANCE: u32 = 99;
+const DEFAULT_TOLERANCE: u32 = 10;
 
 /// Returns `None` if the files of the part are saved.
 pub(crate) fn command(
@@ -44,6 +43,16 @@ pub(crate) fn command(
         return Err(Status::failed_precondition(
             "the service or its data has changed meanwhile; start again",
         ));
+    }
+
+    let can_save_both = state
+        .node(node)
+        .is_some_and(|node| Feature::SlotData.is_at(node.description.level));
+    if !can_save_both && !sources::beside_dump(state, service, part).is_empty() {
+        return Err(Status::failed_precondition(format!(
+            "node {} cannot save files beside a dump; upgrade it",
+            state.host(node)
+        )));
     }
 
     let is_in_part = |slot| match slot {
@@ -105,11 +114,7 @@ impl BackupCalls {
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
-            tolerance: tolerance.unwrap_or(if restore.command.is_empty() {
-                UNCHECKED_TOLERANCE
-            } else {
-                CHECKED_TOLERANCE
-            }),
+            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
         };
         drop(state);
 

@@ -1,5 +1,6 @@
 //! The costs to single tasks: work that is lost, and data that stays behind. Pure.
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::option::VolumeLoss;
 use skep_proto::task::{Slot, Task, TaskState};
@@ -120,8 +121,8 @@ impl Review<'_> {
 
     fn how_to_keep(&self, data: Data<'_>) -> &'static str {
         let Data::Volume(name) = data else {
-            return "if all nodes share that directory, update the service with --on-volume-loss empty; otherwise copy \
-                    it, and use --force";
+            return "if all nodes share that directory, update the service with --on-volume-loss empty; otherwise use \
+                    --force, copy it, and name its new node with: skep volume use";
         };
         let copy = self
             .state
@@ -153,15 +154,26 @@ impl Review<'_> {
                 else {
                     continue;
                 };
-                let text = format!("{user} keeps its data there, in volume {name}");
+                let (data, advice) = if is_bind(name) {
+                    (
+                        Data::Directory(name),
+                        "copy it, or use --force to leave it behind",
+                    )
+                } else {
+                    (
+                        Data::Volume(name),
+                        "use --move-volumes to take it along, or --force to leave it behind",
+                    )
+                };
+                let text = format!("{user} keeps its data there, in {data}");
                 if self.stop == Stop::Removal && on_loss == VolumeLoss::Wait {
-                    let advice =
-                        "use --move-volumes to take it along, or --force to leave it behind";
-                    self.add_data(Data::Volume(name), Effect::Refuse, text, advice);
-                } else if let Some(written_on) = volume.written_elsewhere(node) {
+                    self.add_data(data, Effect::Refuse, text, advice);
+                } else if let Some(written_on) =
+                    volume.written_elsewhere(node).filter(|_| !is_bind(name))
+                {
                     self.readers_copy(&user.to_string(), name, written_on);
                 } else {
-                    self.add_data(Data::Volume(name), Effect::Warn, text, "");
+                    self.add_data(data, Effect::Warn, text, "");
                 }
             }
         }

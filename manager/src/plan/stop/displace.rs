@@ -9,7 +9,7 @@ use skep_proto::task::{Task, TaskState};
 
 use super::{Guard, Refusal, max_unavailable, settings};
 use crate::plan::attempt;
-use crate::plan::data::has_local_data;
+use crate::plan::data::{has_anonymous_data, has_local_data};
 use crate::plan::orchestrate::{Claim, claim};
 
 impl Guard<'_> {
@@ -24,7 +24,7 @@ impl Guard<'_> {
         let spec = spec
             .filter(|_| service.spec.mode.replicas().is_some() && !attempt::runs_once(state, task));
         let spec = spec.ok_or(Refusal::CannotMove)?;
-        if has_local_data(spec) {
+        if has_local_data(spec) || has_anonymous_data(state, task) {
             return Err(Refusal::MayHaveData);
         }
         if service.unfinished().is_some() || task.template != service.template {

@@ -42,8 +42,10 @@ pub(in crate::plan) fn of(state: &State, service: &Service, task: &Task) -> Opti
         .or_else(|| {
             let wait = state.port_wait(service, task)?;
             // A database may migrate for any time before it listens, and a rollback would interrupt that.
-            (wait.ports != PortState::Unchecked && !data::has_local_data(&service.spec.task))
-                .then_some(Regression::Ports(wait))
+            (wait.ports != PortState::Unchecked
+                && !data::has_local_data(&service.spec.task)
+                && !data::has_anonymous_data(state, task))
+            .then_some(Regression::Ports(wait))
         })
 }
 

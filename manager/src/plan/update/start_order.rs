@@ -240,7 +240,8 @@ fn alone(state: &State, task: &Task) -> bool {
     others.all(|other| {
         let node = other.node.and_then(|id| state.node(id));
         let beside = starts_first && other.desired == TaskState::Running;
-        let leased = other.node.is_some() && fence::is_fenced(state, other);
+        let leased = other.node.is_some()
+            && (fence::is_fenced(state, other) || fence::holds_back(state, other).is_some());
         // It stops only once this one runs.
         let waits = other.desired == TaskState::Running
             && state.gives_way(other)

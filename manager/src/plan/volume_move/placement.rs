@@ -228,7 +228,8 @@ pub(crate) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
     let mut found = Vec::new();
     for service in state.services().filter(|it| it.removed.is_none()) {
         let mut names = slot_volumes::written_names(&service.spec.task);
-        let mounts = names.any(|it| it.contains("{{") || lists(node, it));
+        let mounts = names.any(|it| it.contains("{{") || lists(node, it))
+            || state.uses_anonymous_volumes(service);
         let replicas = match service.spec.mode {
             Mode::ReplicatedJob { total, .. } if service.spec.is_scheduled() => Some(total),
             mode => mode.replicas(),
@@ -236,10 +237,10 @@ pub(crate) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
         let Some(replicas) = replicas.filter(|_| mounts) else {
             continue;
         };
-        let mut slots = slot_volumes::scaled_down(service, node);
+        let mut slots = slot_volumes::scaled_down(state, service, node);
         slots.extend(1..=replicas.max(1));
         for slot in slots.into_iter().map(Slot::Replica) {
-            let volumes = slot_volumes::of_slot(service, slot, node);
+            let volumes = slot_volumes::of_slot(state, service, slot, node);
             let last = slot_volumes::last_run(state, service.id, slot);
             let elsewhere = |it: &Arc<Task>| !it.status.state.ended() && it.node != Some(node.id);
             let here = match last.and_then(|it| data_node(state, it, &volumes)) {

@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::backup::is_bind;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, TaskSpec, UpdateOrder};
+use skep_proto::spec::{Mode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::home::Home;
 use super::placement::{is_live, split};
 use super::{Policy, Subject};
-use crate::plan::bind_mounts;
 use crate::plan::filter::{self, Unfit};
 use crate::state::slot_volumes;
 use crate::state::volumes::{Presence, is_pinned};
@@ -23,20 +23,74 @@ const MAX_WARNINGS: usize = 3;
 /// Slots that are examined for warnings, which replicas mostly share.
 const MAX_SLOTS: u32 = 100;
 
+/// Why a service may not use some data.
+#[derive(Debug, thiserror::Error)]
+pub enum Conflict {
+    /// More replicas would write to data that has had one writer.
+    #[error(
+        "{service} has been the only writer of {data}, and a second one corrupts most databases. If its program can share \
+         that data, set --volume-writers many (x-skep.volume_writers in a stack)"
+    )]
+    MoreReplicas {
+        /// Its name.
+        service: String,
+        /// As messages call it.
+        data: String,
+    },
+    /// Another stack is the only writer.
+    #[error(
+        "{service} would write to {} beside {other}, which is not in its stack. Give it data of its own; if they are to \
+         share it, {}set x-skep.volume_writers to many",
+        super::described(.mounted),
+        if is_bind(.mounted) { "" } else { "declare the volume as external, or " }
+    )]
+    OtherStack {
+        /// Its name.
+        service: String,
+        /// The name of the volume, or the path.
+        mounted: String,
+        /// The writer.
+        other: String,
+    },
+    /// A reader cannot run beside the writer.
+    #[error(
+        "{service} reads volume {volume}, which is written on {host}, but not all its tasks can run there; change its \
+         constraints, its maximum of replicas per node or its host ports. If each node is to have its own copy, set \
+         --on-volume-loss empty (x-skep.on_volume_loss in a stack)"
+    )]
+    ReaderElsewhere {
+        /// Its name.
+        service: String,
+        /// The name of the volume.
+        volume: String,
+        /// The writer's node.
+        host: String,
+    },
+}
+
 /// Returns the slots that have or will have a task. A service that is scaled to 0 keeps the data of its first.
-fn slots(service: &Service, limit: u32) -> impl Iterator<Item = Slot> {
+fn slots(state: &State, service: &Service, limit: u32) -> impl Iterator<Item = Slot> + use<> {
+    let has_mounts = !service.spec.task.container.mounts.is_empty();
     let count = match service.spec.mode {
-        _ if slot_volumes::written_names(&service.spec.task)
-            .next()
-            .is_none() =>
-        {
-            0
-        }
+        _ if !(has_mounts || state.uses_anonymous_volumes(service)) => 0,
         Mode::Replicated { replicas } => replicas.max(1),
         Mode::ReplicatedJob { .. } => 1,
         Mode::Global | Mode::GlobalJob => 0,
     };
     (1..=count.min(limit)).map(Slot::Replica)
+}
+
+/// Checks that a new service adds no writer to data that has one, and can run where the data that it reads is written.
+///
+/// # Errors
+/// Fails with the reason and the remedy.
+pub fn check_new(state: &State, new: &Service) -> Result<(), Conflict> {
+    check_sharing(state, None, new)
+}
+
+fn check_sharing(state: &State, old: Option<&Service>, new: &Service) -> Result<(), Conflict> {
+    super::writers::check_added(state, old, new)?;
+    super::readers::check(state, old, new)
 }
 
 /// Checks that the tasks of `new`, a revision of `old`, can run on the nodes that have their data.
@@ -45,11 +99,13 @@ fn slots(service: &Service, limit: u32) -> impl Iterator<Item = Slot> {
 /// Fails with the reason and the remedy.
 pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), String> {
     super::writers::check_update(state, old, new)?;
+    check_sharing(state, Some(old), new).map_err(|conflict| conflict.to_string())?;
     if old.spec.same_tasks(&new.spec) {
         return Ok(());
     }
     super::plugins::check_update(state, old, new)?;
-    let found = slots(new, u32::MAX).find_map(|slot| obstacle(state, new, slot, &old.spec.task));
+    let found =
+        slots(state, new, u32::MAX).find_map(|slot| obstacle(state, new, slot, &old.spec.task));
     found.map_or(Ok(()), Err)
 }
 
@@ -91,6 +147,14 @@ pub(crate) fn obstacle(
     let copy = state
         .volume(volume)
         .and_then(|record| record.copies.get(&node.id));
+    if is_bind(volume) {
+        return Some(format!(
+            "{} cannot run on {host}, which has its data in {volume}: {}; scale the service to 0, copy that directory, and \
+             run: skep volume use {volume} --node NODE",
+            subject.user,
+            unfit.text()
+        ));
+    }
     if copy.is_some_and(|copy| copy.is_external()) {
         return Some(format!(
             "{} cannot run on {host}, which has its volume {volume}: {}; skep cannot move that volume, so copy the data \
@@ -164,7 +228,7 @@ impl Subject<'_> {
             _ => return None,
         };
         let user = &self.user;
-        self.volumes.iter().find_map(|volume| {
+        self.volumes.iter().filter(|volume| !is_bind(&volume.name)).find_map(|volume| {
             let (name, record) = (&volume.name, self.state.volume(&volume.name)?);
             let own = record.users.get(user);
             if own.is_some_and(|binding| Some(binding.node) == node || binding.service == self.service.id) {
@@ -195,37 +259,16 @@ impl Subject<'_> {
 /// Returns what the user should know about the volumes of a service that is created or whose tasks are replaced.
 pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     let subjects =
-        slots(service, MAX_SLOTS).filter_map(|slot| Subject::of_slot(state, service, slot));
+        slots(state, service, MAX_SLOTS).filter_map(|slot| Subject::of_slot(state, service, slot));
     let subjects: Vec<Subject<'_>> = subjects.collect();
-    let implied = subjects
-        .iter()
-        .filter(|subject| subject.policy() == Policy::ImpliedEmpty && !is_pinned(subject.spec));
-    let implied = implied.flat_map(|subject| &subject.volumes).find(|volume| volume.writable && volume.plugin.is_none()).map(|volume| {
-        if volume.directory {
-            return format!(
-                "volume {} binds a directory; if its node is lost or drained, {} starts on another node with the directory \
-                 that it finds there. Unless all nodes share it, use --{} wait (x-skep.{} in a stack)",
-                volume.name, service.spec.name, ON_VOLUME_LOSS.flag, ON_VOLUME_LOSS.key
-            );
-        }
-        format!(
-            "{} keeps data in the local volume {}; if its node is lost or drained, it starts on another node with an \
-             empty volume. To prevent that, use --{} wait (x-skep.{} in a stack)",
-            service.spec.name, volume.name, ON_VOLUME_LOSS.flag, ON_VOLUME_LOSS.key
-        )
-    });
     let surprises = subjects
         .iter()
         .filter_map(Subject::surprise)
         .take(MAX_WARNINGS);
     let unreported = subjects.iter().find_map(Subject::unreported);
-    let other_stack = subjects.iter().find_map(Subject::other_stack_warning);
     let general = [
-        implied,
         unreported,
-        other_stack,
         super::writers::order_warning(state, service),
-        bind_mount_left_behind(state, service),
         empty_namesake(state, service),
     ];
     general.into_iter().flatten().chain(surprises).collect()
@@ -248,7 +291,8 @@ pub(crate) fn empty_namesake(state: &State, service: &Service) -> Option<String>
         .filter(|volume| is_global || !subject.follows(volume));
     shared_names.find_map(|volume| {
         let name = &volume.name;
-        let record = state.volume(name)?;
+        // Readers go to the writer if they can, and each node has its own directory for a bind mount.
+        let record = state.volume(name).filter(|_| !is_bind(name) && subject.writer_of(name).is_none())?;
         let mut suitable = state.nodes().filter(|node| filter::unsuitable(spec, node).is_none());
         let source = suitable.find_map(|node| {
             let sources = record.data_elsewhere(node.id, &service.spec.name, volume.writable);
@@ -263,80 +307,25 @@ pub(crate) fn empty_namesake(state: &State, service: &Service) -> Option<String>
     })
 }
 
-/// Warns of a task that an update takes away from the directory that it writes to.
-fn bind_mount_left_behind(state: &State, service: &Service) -> Option<String> {
-    let spec = &service.spec.task;
-    service.spec.mode.replicas()?;
-    spec.container.written_paths().next()?;
-
-    let replaced = state
-        .tasks_of(service.id)
-        .filter(|task| is_live(task) && task.template != service.template);
-    replaced.take(MAX_SLOTS as usize).find_map(|task| {
-        let path = bind_mounts::kept_path(service.templates.get(&task.template)?, spec)?;
-        let node = state.node(task.node?)?;
-        let subject = Subject {
-            state,
-            service,
-            spec,
-            user: VolumeUser::new(&service.spec.name, task.slot),
-            volumes: Vec::new(),
-            since: task.created,
-        };
-        let starts_first = service.updating().is_some_and(|update| update.config.order == UpdateOrder::StartFirst);
-        let unfit = if starts_first {
-            filter::unfit(state, service, spec, node)
-        } else {
-            subject.lasting_unfit(node)
-        };
-        Some(format!(
-            "{} cannot stay on {} ({}), so it leaves what it wrote to the bind mount {path} there, unless all nodes \
-             share that directory",
-            subject.user,
-            node.description.hostname,
-            unfit?.text()
-        ))
-    })
-}
-
-/// Warns that a scale to 0 removes the task that tells where a service has written to a bind mount.
-pub(crate) fn bind_mount_forgotten(state: &State, old: &Service, new: &Service) -> Option<String> {
-    let spec = &new.spec.task;
-    let stops = (old.spec.mode.replicas(), new.spec.mode.replicas()) == (Some(1), Some(0));
-    // The record of a local volume brings the next task back.
-    if !stops || spec.container.local_volumes().next().is_some() {
-        return None;
-    }
-
-    let path = bind_mounts::kept_path(&old.spec.task, spec)?;
-    let last = slot_volumes::last_run(state, old.id, Slot::Replica(1));
-    let home = last
-        .or_else(|| state.tasks_of(old.id).find(|task| is_live(task)))?
-        .node?;
-    let mut others = state.nodes().filter(|node| node.id != home);
-    let (name, host) = (&new.spec.name, state.host(home));
-    others
-        .any(|node| filter::unsuitable(spec, node).is_none())
-        .then(|| {
-            format!(
-                "{name} has written to the bind mount {path} on {host}, and its next task may start on another node. \
-                 Unless all nodes share that directory, run: skep service update --constraint-add \
-                 node.hostname=={host} {name}"
-            )
-        })
-}
-
 /// Names the copies on which the slots of a service have left data behind.
 pub(crate) fn left_behind(state: &State, service: &Service) -> Vec<String> {
     let mut found = BTreeSet::new();
-    for slot in slots(service, MAX_SLOTS) {
+    for slot in slots(state, service, MAX_SLOTS) {
         let user = VolumeUser::new(&service.spec.name, slot);
         found.extend(state.newer_volume_of(service, slot).map(|newer| {
             format!("{user} used {newer} after the backup that the managers were restored from; its newest data is there")
         }));
-        for volume in slot_volumes::owned(service, (service.template, &service.spec.task), slot) {
+        for volume in
+            slot_volumes::owned(state, service, (service.template, &service.spec.task), slot)
+        {
             found.extend(state.data_left_by(&user, &volume.name).map(|host| {
                 let name = &volume.name;
+                if is_bind(name) {
+                    return format!(
+                        "{user} has left its earlier data in {name} on {host}; go back to it with: skep volume use {name} \
+                         --service {user} --node {host}"
+                    );
+                }
                 format!(
                     "{user} has left its earlier data in volume {name} on {host}; go back to it with: skep volume use \
                      {name} --service {user} --node {host}, or remove it with: skep volume rm {name} --node {host}"

@@ -1,5 +1,6 @@
 //! Finds the node that has the data of a slot. Pure.
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
@@ -55,7 +56,15 @@ pub(in crate::plan) fn has_record(state: &State, service: &Service, slot: Slot) 
 impl<'a> Subject<'a> {
     pub(crate) fn home(&self) -> Home<'a> {
         let mut own: Vec<Located<'a>> = Vec::new();
+        let has_awaited_data = self.has_awaited_data();
         for (name, record, binding) in self.own_bindings() {
+            let is_stray = !binding.writable
+                && self
+                    .writer_of(name)
+                    .is_some_and(|nodes| !nodes.contains(&binding.node));
+            if is_stray || has_awaited_data && binding.writable && !self.is_awaited(name) {
+                continue;
+            }
             let node = self
                 .state
                 .node(binding.node)
@@ -122,8 +131,8 @@ impl<'a> Subject<'a> {
                 let record = self.state.volume(&volume.name)?;
                 let home = self.current_copy(volume, record);
                 let home = home.or_else(|| {
-                    volume
-                        .exclusive
+                    // The copy of a bind mount exists only through its users.
+                    (volume.exclusive && !is_bind(&volume.name))
                         .then(|| self.unused_copy(&volume.name, record))?
                 })?;
                 let mut others = record
@@ -141,7 +150,7 @@ impl<'a> Subject<'a> {
         let placed = record
             .mounts
             .iter()
-            .filter(|(_, it)| it.binds && !it.started);
+            .filter(|(_, it)| it.binds && !it.started && !it.is_unwritten);
         let all = placed
             .map(|((user, _), it)| (user, &it.binding))
             .chain(&record.users);

@@ -3,18 +3,20 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::shares;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::home::{Home, Located};
-use super::{Policy, Subject};
+use super::{Policy, Subject, described};
 use crate::plan::filter::{self, Unfit};
 use crate::plan::{Liveness, SessionState, stateful};
-use crate::state::State;
 use crate::state::legacy::Release;
 use crate::state::volumes::{Presence, Volume, VolumeCopy, is_pinned};
+use crate::state::{State, VolumeUser};
 
 /// Nodes that one message names.
 const MAX_NAMED: usize = 5;
@@ -51,6 +53,18 @@ impl Wait {
 
 /// Places a pending task. Returns `None` if no record applies to it.
 pub(in crate::plan) fn place(
+    state: &State,
+    task: &Task,
+    seen: Option<&Liveness>,
+    now: ClusterTime,
+) -> Option<Placement> {
+    match place_with_own_data(state, task, seen, now) {
+        any @ (None | Some(Placement::Anywhere)) => super::readers::place(state, task).or(any),
+        placed => placed,
+    }
+}
+
+fn place_with_own_data(
     state: &State,
     task: &Task,
     seen: Option<&Liveness>,
@@ -119,6 +133,11 @@ pub(crate) fn waits_for(state: &State, task: &Task) -> bool {
         .is_some_and(|it| it.policy() == Policy::Wait && matches!(it.home(), Home::Own(_)))
 }
 
+/// Whether a task should run on a node that is down, and its slot would wait for that node.
+pub(crate) fn is_with_silent_node(state: &State, task: &Task) -> bool {
+    is_live(task) && task.node.is_some_and(|node| state.is_down(node)) && waits_for(state, task)
+}
+
 /// The scheduler filter for a task that may go to any node.
 pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
     if matches!(task.slot, Slot::Node(_)) {
@@ -134,6 +153,9 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
     subject.volumes.iter().find_map(|volume| {
         let (name, record) = (&volume.name, state.volume(&volume.name)?);
         let own = record.users.get(&subject.user);
+        if is_bind(name) && lacks_share(state, record, &subject.user, name, node) {
+            return Some(Unfit::Share(name.clone()));
+        }
         let Some(copy) = record.copies.get(&node.id) else {
             let mut present = record
                 .copies
@@ -162,6 +184,19 @@ pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<
             };
         (copy.closed || blocked).then(|| Unfit::VolumeMoved(name.clone()))
     })
+}
+
+/// Whether a slot has written to a directory on a share, and a node has another directory at that path.
+fn lacks_share(state: &State, record: &Volume, user: &VolumeUser, path: &str, node: &Node) -> bool {
+    let own = record.users.get(user).map(|binding| binding.node);
+    let is_shared = |node: &NodeId| record.copies.get(node).is_some_and(|copy| copy.shared);
+    let Some(former) = own.filter(is_shared).and_then(|id| state.node(id)) else {
+        return false;
+    };
+    let (before, labels) = (&former.description.labels, &node.description.labels);
+    // After a reboot, the former node may not have the share yet.
+    !shares::contains(labels, path)
+        || shares::contains(before, path) && !shares::is_same(before, labels, path)
 }
 
 impl Subject<'_> {
@@ -214,7 +249,6 @@ impl Subject<'_> {
         let policy = self.policy();
         let gives_up = match policy {
             Policy::Wait => false,
-            Policy::ImpliedEmpty => is_lost,
             Policy::Empty => is_lost || !(is_transient || unfit == Unfit::NotActive && is_own),
         };
         if gives_up {
@@ -260,10 +294,10 @@ impl Subject<'_> {
 
     fn explain(&self, at: &Located<'_>, unfit: &Unfit) -> (String, Vec<String>) {
         let (volume, node, host) = (&at.volume, at.node, &at.node.description.hostname);
-        let kind = if self.is_sticky() {
-            "sticky volume"
+        let data = if self.is_sticky() && !is_bind(volume) {
+            format!("sticky volume {volume}")
         } else {
-            "volume"
+            described(volume)
         };
         let copy = self
             .state
@@ -312,7 +346,7 @@ impl Subject<'_> {
             ),
         };
         (
-            format!("waiting for {host}, which has {kind} {volume}: {cause}"),
+            format!("waiting for {host}, which has {data}: {cause}"),
             advice,
         )
     }
@@ -322,16 +356,24 @@ impl Subject<'_> {
         let command = self.use_command(volume);
         let record = self.state.volume(volume);
         let spares = record.map(|record| self.newest_spares(record, node));
-        let spares = spares.into_iter().flatten().map(|(node, copy)| {
-            let kind = if copy.outdated {
-                "outdated copy"
-            } else {
-                "copy"
-            };
-            let (host, node) = (self.state.host(node), self.state.node_reference(node));
-            format!("to use the {kind} on {host}: {command} --node {node}")
-        });
-        let empty = format!("to start with an empty volume: {command} --empty");
+        let spares = spares
+            .into_iter()
+            .flatten()
+            .filter(|_| !is_bind(volume))
+            .map(|(node, copy)| {
+                let kind = if copy.outdated {
+                    "outdated copy"
+                } else {
+                    "copy"
+                };
+                let (host, node) = (self.state.host(node), self.state.node_reference(node));
+                format!("to use the {kind} on {host}: {command} --node {node}")
+            });
+        let empty = if is_bind(volume) {
+            format!("to go on with the directory that another node has: {command} --node NODE")
+        } else {
+            format!("to start with an empty volume: {command} --empty")
+        };
         let restore = self.state.backup_settings().map(|_| {
             let is_alone = self.service.spec.mode.replicas() == Some(1);
             let subject = if is_alone {
@@ -401,7 +443,7 @@ impl Subject<'_> {
             None => "was on a node that has been removed".to_owned(),
         };
         Wait {
-            reason: format!("the current copy of volume {volume} {place}"),
+            reason: format!("the current copy of {} {place}", described(&volume)),
             advice: left
                 .into_iter()
                 .chain(self.alternatives(&volume, node))
@@ -442,13 +484,21 @@ pub(super) fn split(one: &Located<'_>, other: &Located<'_>) -> Wait {
     Wait {
         volume: other.volume.clone(),
         reason: format!(
-            "volume {} is on {here}, but volume {} is on {there}",
-            one.volume, other.volume
+            "{} is on {here}, but {} is on {there}",
+            described(&one.volume),
+            described(&other.volume)
         ),
-        advice: vec![format!(
-            "to bring them together: skep volume move {} --from {there} --to {here}",
-            other.volume
-        )],
+        advice: vec![if is_bind(&other.volume) {
+            format!(
+                "copy that directory; then: skep volume use {} --node {here}",
+                other.volume
+            )
+        } else {
+            format!(
+                "to bring them together: skep volume move {} --from {there} --to {here}",
+                other.volume
+            )
+        }],
         ..Wait::default()
     }
 }

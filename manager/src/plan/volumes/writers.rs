@@ -1,86 +1,224 @@
-//! Limits who writes to a copy of a volume: the order of updates, placement, and warnings. Pure.
+//! Limits who writes to a copy of a volume: the order of updates, placement, and refusals. Pure.
 //!
 //! The node has the last word, because only it knows what still runs.
 
+use std::sync::Arc;
+
+use skep_proto::backup::is_bind;
 use skep_proto::expand::may_name_slot;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
+use skep_proto::node::Node;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::{Service, Update};
-use skep_proto::spec::{Mode, MountSource, STACK_LABEL, ServiceSpec, UpdateOrder};
+use skep_proto::spec::{Mode, Mount, MountSource, STACK_LABEL, UpdateOrder};
 use skep_proto::task::{Slot, Task};
 
-use super::Subject;
 use super::placement::is_live;
-use crate::plan::filter::Unfit;
-use crate::state::volumes::{Mount, Volume, is_wanted};
-use crate::state::{State, VolumeUser};
+use super::{Conflict, Subject, described};
+use crate::plan::filter::{self, Unfit};
+use crate::state::volumes::{Mount as MountRecord, Volume, is_wanted};
+use crate::state::{State, VolumeUser, slot_volumes};
 
 /// Whether a service has `--volume-writers one`.
 pub(crate) fn is_sole(service: &Service) -> bool {
     service.spec.options().volume_writers == Some(VolumeWriters::One)
 }
 
-/// Whether no other slot of the service uses a volume name or a path. Replicas that share one do so on purpose.
-fn is_per_slot(spec: &ServiceSpec, name: &str) -> bool {
-    spec.mode
-        .replicas()
-        .is_some_and(|replicas| replicas <= 1 || may_name_slot(name))
+/// Whether a mount's source may hold what a slot of the service has written. A bind mount that was only read does not.
+fn is_written(state: &State, service: &Service, source: &str) -> bool {
+    if !is_bind(source) || !state.has(Feature::SlotData) || source.contains("{{") {
+        return true;
+    }
+    state.volume(source).is_some_and(|volume| {
+        let mut mounts = volume
+            .mounts
+            .iter()
+            .filter(|((user, _), _)| *user.service == service.spec.name);
+        volume
+            .users
+            .keys()
+            .any(|user| *user.service == service.spec.name)
+            || mounts.any(|(_, mount)| !mount.is_unwritten)
+    })
 }
 
-/// Returns a volume that keeps the updates of a service from starting the new task first.
-pub(in crate::plan) fn forbids_overlap<'a>(state: &State, service: &'a Service) -> Option<&'a str> {
+/// Returns data that keeps the updates of a service from starting the new task first.
+pub(in crate::plan) fn forbids_overlap(state: &State, service: &Service) -> Option<String> {
     let spec = &*service.spec;
-    if is_sole(service) {
-        return spec
-            .task
-            .container
-            .written_volumes()
-            .next()
-            .map(|(name, _)| name);
-    }
-    if spec.options().volume_writers.is_some() || state.keeps_update_order(service.id) {
+    if spec.options().volume_writers == Some(VolumeWriters::Many) {
         return None;
-    }
-    let mut names = spec.task.container.local_volumes().map(|(name, _)| name);
-    names.find(|name| is_per_slot(spec, name))
-}
-
-/// Says that a start-first order is overridden, or that it lets two tasks write to one volume or directory.
-pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> {
-    let spec = &*service.spec;
-    let starts_first = [spec.update.order, spec.rollback.order].contains(&UpdateOrder::StartFirst);
-    if !starts_first || spec.options().volume_writers == Some(VolumeWriters::Many) {
-        return None;
-    }
-
-    let (service_name, flag, key) = (&spec.name, VOLUME_WRITERS.flag, VOLUME_WRITERS.key);
-    if let Some(volume) = forbids_overlap(state, service) {
-        return Some(format!(
-            "{service_name} is updated stop-first instead of start-first, so that two tasks never write to volume \
-             {volume}. If its program allows that, use --{flag} many (x-skep.{key} in a stack)"
-        ));
     }
 
     // Each task of a global service has the local volumes and directories of its node to itself.
-    let is_global = spec.mode == Mode::Global;
-    let container = &spec.task.container;
-    let mut volumes = container.written_volumes();
-    if let Some((volume, _)) =
-        volumes.find(|(name, volume)| is_per_slot(spec, name) || is_global && volume.is_local())
-    {
-        return Some(format!(
-            "with start-first, the old and the new task of {service_name} write to volume {volume} at once, which corrupts \
-             most databases. Use --{flag} one to stop first, or many if that is safe (x-skep.{key} in a stack)"
-        ));
+    let is_own = |mount: &&Mount| {
+        let is_local = !matches!(&mount.source, MountSource::Volume(volume) if !volume.is_local() && !volume.binds_directory());
+        mount.data_source().is_some_and(|source| {
+            let has_one_writer = is_sole(service)
+                || spec.is_per_slot(source)
+                || spec.mode == Mode::Global && is_local;
+            has_one_writer && is_written(state, service, source)
+        })
+    };
+    let mut written = spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.read_only);
+    if let Some(source) = written.find(is_own).and_then(Mount::data_source) {
+        return Some(described(source));
     }
 
-    let mut paths = container.written_paths();
-    let path = paths.find(|path| is_global || is_per_slot(spec, path))?;
+    let live = state
+        .tasks_of(service.id)
+        .take_while(|_| state.uses_anonymous_volumes(service));
+    let mut kept = live
+        .filter(|task| is_live(task))
+        .flat_map(|task| slot_volumes::owned_by_task(state, task));
+    kept.find_map(|volume| Some(format!("the volume at {}", volume.anonymous?)))
+}
+
+/// Says that a start-first order is overridden.
+pub(super) fn order_warning(state: &State, service: &Service) -> Option<String> {
+    let spec = &*service.spec;
+    let starts_first = [spec.update.order, spec.rollback.order].contains(&UpdateOrder::StartFirst);
+    let data = starts_first.then(|| forbids_overlap(state, service))??;
     Some(format!(
-        "with start-first, the old and the new task of {service_name} write to the bind mount {path} at once, which \
-         corrupts most databases. Use --update-order stop-first and --rollback-order stop-first, or --{flag} many if \
-         that is safe (x-skep.{key} in a stack)"
+        "{} is updated stop-first instead of start-first, so that two tasks never write to {data}. If its program allows \
+         that, use --{} many (x-skep.{} in a stack)",
+        spec.name, VOLUME_WRITERS.flag, VOLUME_WRITERS.key
     ))
+}
+
+/// Returns the number of tasks that a service may run at once.
+fn max_replicas(service: &Service) -> Option<u32> {
+    let spec = &service.spec;
+    Some(
+        spec.mode
+            .replicas()?
+            .max(spec.autoscale.map_or(0, |autoscale| autoscale.max)),
+    )
+}
+
+/// Refuses a change that gives a second writer to data that has had one: by more replicas, or from another stack.
+pub(super) fn check_added(
+    state: &State,
+    old: Option<&Service>,
+    new: &Service,
+) -> Result<(), Conflict> {
+    let spec = &*new.spec;
+    // With `one`, the scheduler keeps a second writer off each copy.
+    if spec.options().volume_writers.is_some() {
+        return Ok(());
+    }
+    let wrote = |service: &Service, source: &str| {
+        service
+            .spec
+            .task
+            .container
+            .written_sources()
+            .any(|known| known == source)
+    };
+    let grows = max_replicas(new) > Some(1) && old.is_none_or(|old| max_replicas(old) <= Some(1));
+
+    for mount in spec
+        .task
+        .container
+        .mounts
+        .iter()
+        .filter(|mount| !mount.read_only)
+    {
+        let Some(source) = mount.data_source().filter(|source| !may_name_slot(source)) else {
+            continue;
+        };
+        let is_kept = old.is_some_and(|old| wrote(old, source));
+        if grows && has_had_one_writer(state, old.filter(|_| is_kept), new, source) {
+            return Err(Conflict::MoreReplicas {
+                service: spec.name.clone(),
+                data: described(source),
+            });
+        }
+        if let Some(other) = other_stack(state, new, mount, source).filter(|_| !is_kept) {
+            return Err(Conflict::OtherStack {
+                service: spec.name.clone(),
+                mounted: source.to_owned(),
+                other,
+            });
+        }
+    }
+    Ok(())
+}
+
+/// Whether one slot of a service has written to a source, and no other. `old` is the service if it has that mount already.
+fn has_had_one_writer(state: &State, old: Option<&Service>, new: &Service, source: &str) -> bool {
+    if old.is_some_and(|old| {
+        old.history
+            .iter()
+            .any(|revision| revision.spec.mode.replicas() > Some(1))
+    }) {
+        return false;
+    }
+    match state.volume(source) {
+        Some(volume) => {
+            let own = volume
+                .users
+                .iter()
+                .filter(|(user, binding)| *user.service == new.spec.name && binding.writable);
+            matches!(Vec::from_iter(own)[..], [(_, binding)] if binding.exclusive)
+                || old.is_some_and(|old| {
+                    volume.copies.values().any(|copy| copy.shared) && has_run(state, old)
+                })
+        }
+        // A volume with the options of a share has no record.
+        None => !is_bind(source) && old.is_some_and(|old| has_run(state, old)),
+    }
+}
+
+fn has_run(state: &State, service: &Service) -> bool {
+    slot_volumes::last_run(state, service.id, Slot::Replica(1)).is_some()
+}
+
+/// Returns a slot outside the stack of `service` that is the only writer of a copy which `service` could get.
+fn other_stack(state: &State, service: &Service, mount: &Mount, source: &str) -> Option<String> {
+    let stack = service.spec.labels.get(STACK_LABEL)?;
+    // A stack labels the volumes that it declares, and not the external ones.
+    if matches!(&mount.source, MountSource::Volume(volume) if !volume.labels.contains_key(STACK_LABEL))
+    {
+        return None;
+    }
+    let is_foreign = |other: &Service| {
+        other.spec.labels.get(STACK_LABEL) != Some(stack)
+            && other.spec.name != service.spec.name
+            && other.spec.is_single_writer(&other.spec.task)
+            && other
+                .spec
+                .task
+                .container
+                .written_sources()
+                .any(|known| known == source)
+    };
+    let Some(volume) = state.volume(source) else {
+        let mut others = state
+            .services()
+            .filter(|other| other.removed.is_none() && !is_bind(source));
+        return others
+            .find(|other| is_foreign(other) && has_run(state, other))
+            .map(|other| other.spec.name.clone());
+    };
+
+    let (user, _) = volume.users.iter().find(|(user, binding)| {
+        let is_shared = volume
+            .copies
+            .get(&binding.node)
+            .is_some_and(|copy| copy.shared);
+        let suits = |node: &Arc<Node>| filter::unsuitable(&service.spec.task, node).is_none();
+        state
+            .service_named(&user.service)
+            .is_some_and(|other| is_foreign(other))
+            && (is_shared || state.node(binding.node).is_some_and(suits))
+    })?;
+    Some(user.to_string())
 }
 
 /// Says that `--volume-writers one` does not protect a volume that the nodes of a global service share.
@@ -107,8 +245,8 @@ pub(crate) fn writer_on_each_node(state: &State, service: &Service) -> Option<St
 fn writers<'a>(
     state: &'a State,
     record: &'a Volume,
-    on_copy: impl Fn(&Mount) -> bool + 'a,
-) -> impl Iterator<Item = (&'a VolumeUser, &'a Mount)> {
+    on_copy: impl Fn(&MountRecord) -> bool + 'a,
+) -> impl Iterator<Item = (&'a VolumeUser, &'a MountRecord)> {
     let mounts = record.mounts.iter();
     let writing = mounts.filter(move |((_, task), mount)| {
         on_copy(mount) && mount.binding.writable && is_wanted(state, *task)
@@ -184,13 +322,13 @@ impl Subject<'_> {
         let is_own_sole = is_sole(self.service);
         self.volumes
             .iter()
-            .filter(|volume| volume.writable)
+            .filter(|volume| volume.writable && !is_bind(&volume.name))
             .find_map(|volume| {
                 let record = state.volume(&volume.name)?;
                 // A global service may have a disk on each node, which the records do not tell from a share.
                 let is_shared = matches!(self.user.slot, Slot::Replica(_))
                     && record.copies.values().any(|copy| copy.shared);
-                let on_copy = |mount: &Mount| is_shared || mount.binding.node == node;
+                let on_copy = |mount: &MountRecord| is_shared || mount.binding.node == node;
                 let (other, _) = writers(state, record, on_copy).find(|(user, mount)| {
                     let service = mount.binding.service;
                     **user != self.user
@@ -199,97 +337,5 @@ impl Subject<'_> {
                 })?;
                 Some(Unfit::SecondWriter(volume.name.clone(), other.to_string()))
             })
-    }
-
-    /// Warns that a volume which a stack declares as its own is being written to from outside that stack.
-    pub(super) fn other_stack_warning(&self) -> Option<String> {
-        // A stack labels the volumes that it declares, and not the external ones.
-        let stack = self.service.spec.labels.get(STACK_LABEL)?;
-        let external: Vec<&str> = (self.spec.container.mounts.iter())
-            .filter_map(|mount| match &mount.source {
-                MountSource::Volume(volume) if !volume.labels.contains_key(STACK_LABEL) => {
-                    volume.name.as_deref()
-                }
-                _ => None,
-            })
-            .collect();
-
-        let slot = self.user.slot.to_string();
-        let is_external = |name: &str| {
-            external
-                .iter()
-                .any(|written| written.replace("{{.Task.Slot}}", &slot) == name)
-        };
-        let mut own = self
-            .volumes
-            .iter()
-            .filter(|volume| volume.writable && !is_external(&volume.name));
-        own.find_map(|volume| {
-            let (other, _) = writers(self.state, self.state.volume(&volume.name)?, |_| true).find(|(_, mount)| {
-                let service = self.state.service(mount.binding.service);
-                service.is_some_and(|service| service.removed.is_none() && service.spec.labels.get(STACK_LABEL) != Some(stack))
-            })?;
-            Some(format!(
-                "{} writes to volume {}, and so does {other}, which is not in stack {stack}. Give the volume another name, \
-                 or declare it as external if they are to share it",
-                self.user, volume.name
-            ))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use skep_proto::ids::ServiceId;
-    use skep_proto::spec::{ContainerSpec, Propagation, TaskSpec, VolumeUse};
-
-    use super::*;
-
-    #[test]
-    fn start_first_warns_of_all_data_that_a_task_has_to_itself() {
-        let bind = |path: &str| MountSource::Bind {
-            path: path.to_owned(),
-            propagation: Propagation::default(),
-            recursive: true,
-        };
-        let volume = MountSource::Volume(VolumeUse {
-            name: Some("rows".to_owned()),
-            ..VolumeUse::default()
-        });
-        let [one, two] = [1, 2].map(|replicas| Mode::Replicated { replicas });
-
-        for (mode, source, expected) in [
-            (one, bind("/srv/db"), Some("bind mount /srv/db")),
-            (Mode::Global, bind("/srv/db"), Some("bind mount /srv/db")),
-            (Mode::Global, volume, Some("volume rows")),
-            (two, bind("/srv/db"), None),
-            (one, bind("/run/docker.sock"), None),
-        ] {
-            let mut spec = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("image")));
-            spec.mode = mode;
-            spec.update.order = UpdateOrder::StartFirst;
-            spec.task.container.mounts.push(skep_proto::spec::Mount {
-                source,
-                target: "/data".to_owned(),
-                read_only: false,
-            });
-            let warning = |spec: &ServiceSpec| {
-                let service = crate::builders::service(ServiceId::new(1), spec.clone());
-                order_warning(&State::default(), &service)
-            };
-
-            let text = warning(&spec);
-            assert_eq!(text.is_some(), expected.is_some(), "{mode:?}: {text:?}");
-            let Some((text, words)) = text.zip(expected) else {
-                continue;
-            };
-            assert!(text.contains(words), "{text}");
-
-            // The advice.
-            spec.labels
-                .insert(VOLUME_WRITERS.label.to_owned(), "many".to_owned());
-            assert_eq!(VOLUME_WRITERS.check_in(&spec), Ok(()));
-            assert_eq!(warning(&spec), None);
-        }
     }
 }

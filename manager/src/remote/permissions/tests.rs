@@ -32,6 +32,7 @@ const INSIDE: &[&str] = &[
     "/skep.v2.NodeImages/",
     "/skep.v2.NodeProxy/",
     "/skep.v2.NodeTasks/",
+    "/skep.v2.Witness/",
     "/skep.v2.NodeVolumes/",
     "/skep.v2.VolumeUsers/",
 ];

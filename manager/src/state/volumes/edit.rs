@@ -1,6 +1,7 @@
 //! The steps that all changes to the record of a volume share. Pure.
 
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::Feature;
 
 use super::{Binding, Presence, Volume, VolumeEvent, VolumeUser};
 use crate::state::State;
@@ -13,6 +14,8 @@ pub(super) struct VolumeEdit<'a> {
     pub(super) events: Vec<VolumeEvent>,
     /// Tasks that are not on their current copy any more.
     pub(super) stop: Vec<TaskId>,
+    /// The record is being created for tasks that exist already.
+    pub(super) is_adoption: bool,
 }
 
 impl VolumeEdit<'_> {
@@ -50,6 +53,15 @@ impl VolumeEdit<'_> {
         self.volume.users.insert(user.clone(), new);
         if let Some(copy) = self.volume.copies.get_mut(&new.node) {
             copy.outdated &= !new.writable;
+        }
+        let has_moved = old.is_none_or(|old| old.node != new.node);
+        if has_moved
+            && new.writable
+            && self.volume.anonymous.is_none()
+            && self.state.has(Feature::SlotData)
+            && !self.is_adoption
+        {
+            self.stop_stray_readers();
         }
         let Some(left) = left else { return };
         self.note_departure(user, left.node, new.node);

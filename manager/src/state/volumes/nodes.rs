@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::backup::is_bind;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::node::Node;
 use skep_proto::task::TaskState;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
@@ -36,7 +38,9 @@ impl State {
                 });
             }
         }
-        let unlisted = self.volumes_on(id).filter(|it| !listed.contains(it));
+        let unlisted = self
+            .volumes_on(id)
+            .filter(|name| !listed.contains(name) && !is_bind(name));
         let is_restored = self
             .volume_restore()
             .is_some_and(|it| it.pending.contains(&id));
@@ -100,6 +104,9 @@ impl State {
         };
         if !Rules::of(old).limits_volume_writers() && Rules::of(&new).limits_volume_writers() {
             self.note_start_first_services();
+        }
+        if !Feature::SlotData.is_at(old.feature_level) && self.has(Feature::SlotData) {
+            self.adopt_directories();
         }
         if new.incarnation != old.incarnation {
             self.begin_restore(false);

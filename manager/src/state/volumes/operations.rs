@@ -1,6 +1,9 @@
 //! The changes to the records of volumes that follow from no other object. Pure.
 
-use skep_proto::ids::{NodeId, ServiceId};
+use skep_proto::assignment::TaskData;
+use skep_proto::backup::is_bind;
+use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::level::Feature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::ClusterTime;
 
@@ -32,6 +35,8 @@ pub enum VolumeOperation {
         /// The volumes.
         names: Vec<String>,
     },
+    /// What a node says about the mounts of a task.
+    TaskData(TaskId, TaskData),
     /// Stops waiting for all nodes after a restore.
     Resume,
     /// A node has set a copy aside.
@@ -126,8 +131,10 @@ impl State {
                 copies,
             } => self.report_copies(*node, *asked, copies),
             VolumeOperation::Vanished { node, names } => self.track_vanished(*node, names),
+            VolumeOperation::TaskData(task, data) => self.track_writes(*task, data),
             VolumeOperation::Reported(node) => {
                 for former in self.pending_ids_of(*node) {
+                    self.take_over_directories(former, *node);
                     self.end_restore_of(former);
                 }
                 self.end_restore_of(*node);
@@ -181,7 +188,7 @@ impl State {
             self.note_start_first_services();
         }
         self.adopt_copies();
-        self.adopt_tasks();
+        self.adopt_tasks(|_| true);
         // The cluster may just have been restored from a backup that has no records.
         if self
             .cluster()
@@ -213,6 +220,8 @@ impl State {
                     .get_mut(&node)
                     .filter(|_| !report.missing)
                 {
+                    // A user may have created the volume with these options.
+                    copy.directory |= report.local_directory && edit.state.has(Feature::SlotData);
                     copy.shared = report.shared && !(copy.directory && report.local_directory);
                     (copy.empty, copy.checked) = (report.empty, Some(asked));
                     copy.plugin.clone_from(&report.plugin);
@@ -283,6 +292,9 @@ impl VolumeEdit<'_> {
     }
 
     fn hold_for_backup(&mut self, node: NodeId, users: &[VolumeUser], number: u64) {
+        if is_bind(self.name) {
+            self.add_path(node);
+        }
         // Each task of a global service has its own copy, so no other becomes outdated.
         if !users.is_empty() {
             self.choose(node, users, false);
@@ -302,6 +314,7 @@ impl VolumeEdit<'_> {
         *copy = VolumeCopy {
             presence: copy.presence,
             outdated: copy.outdated && !copy.closed,
+            directory: copy.directory && self.state.has(Feature::SlotData),
             ..VolumeCopy::default()
         };
         self.event(node, "restored", &[]);
@@ -309,6 +322,17 @@ impl VolumeEdit<'_> {
 
     pub(super) fn choose(&mut self, node: NodeId, users: &[VolumeUser], empty: bool) {
         let was_unknown = self.volume.users.is_empty();
+        if is_bind(self.name) {
+            self.add_path(node);
+        }
+        if let Some(anonymous) = self
+            .volume
+            .anonymous
+            .as_mut()
+            .filter(|known| known.written == 0)
+        {
+            anonymous.written = self.state.applied();
+        }
         if empty {
             self.set_aside(node);
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::Node;
 
@@ -44,6 +45,26 @@ impl State {
             })
         };
         restore.pending.iter().copied().filter(is_same).collect()
+    }
+
+    /// Gives a machine the bind mounts that it had under its former node ID. It does not report those.
+    pub(super) fn take_over_directories(&mut self, former: NodeId, node: NodeId) {
+        let paths = self.volumes_on(former).filter(|name| is_bind(name));
+        for path in Vec::from_iter(paths.cloned()) {
+            self.edit_volume(&path, |edit| {
+                let copy = edit.volume.copies.remove(&former).unwrap_or_default();
+                edit.volume.copies.entry(node).or_insert(copy);
+                for binding in edit
+                    .volume
+                    .users
+                    .values_mut()
+                    .filter(|binding| binding.node == former)
+                {
+                    binding.node = node;
+                }
+                edit.stop_tasks_on(former, true);
+            });
+        }
     }
 
     /// Has a machine report under its new node ID in place of its former one.

@@ -2,8 +2,64 @@
 //! `skep status` and the costs of a drain all come from here. Pure.
 
 use skep_proto::ids::NodeId;
+use skep_proto::option::VolumeLoss;
+use skep_proto::service::Service;
+use skep_proto::spec::{Mode, PublishMode};
+use skep_proto::task::Slot;
 
 use super::{Binding, Volume, VolumeUser};
+use crate::state::{State, slot_volumes};
+
+impl State {
+    /// Whether all tasks of a service could run on the nodes of a writer, and the service wants its data.
+    pub(crate) fn can_follow(&self, service: &Service, writers: &[NodeId]) -> bool {
+        let spec = &service.spec;
+        let count = match spec.mode {
+            Mode::Replicated { replicas } => replicas.max(1),
+            Mode::ReplicatedJob { .. } => 1,
+            Mode::Global | Mode::GlobalJob => return false,
+        };
+        let has_host_port = spec.ports.iter().any(|port| port.mode == PublishMode::Host);
+        let per_node = if has_host_port {
+            1
+        } else {
+            spec.task.max_per_node.unwrap_or(u32::MAX)
+        };
+
+        // A writer whose node has been removed is waited for, like any other.
+        let suits = |id: &&NodeId| {
+            let mut constraints = spec.task.constraints.iter();
+            self.node(**id)
+                .is_none_or(|node| constraints.all(|constraint| constraint.met_by(node)))
+        };
+        let places = writers
+            .iter()
+            .filter(suits)
+            .fold(0, |places: u32, _| places.saturating_add(per_node));
+        places >= count && spec.options().on_volume_loss != Some(VolumeLoss::Empty)
+    }
+
+    /// Whether a slot has written data that it waits for. It then follows no other writer.
+    pub(crate) fn has_own_data(&self, service: &Service, slot: Slot) -> bool {
+        let user = VolumeUser::new(&service.spec.name, slot);
+        let volumes =
+            slot_volumes::owned(self, service, (service.template, &service.spec.task), slot);
+        let mut written = volumes
+            .iter()
+            .filter(|volume| volume.writable && volume.is_awaited());
+        written.any(|volume| {
+            self.volume(&volume.name).is_some_and(|record| {
+                let binding = record.users.get(&user);
+                binding.is_some_and(|binding| {
+                    record
+                        .copies
+                        .get(&binding.node)
+                        .is_none_or(|copy| !copy.shared)
+                })
+            })
+        })
+    }
+}
 
 /// A copy with data that a task would expect to see.
 #[derive(Clone, Copy)]

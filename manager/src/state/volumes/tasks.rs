@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use skep_proto::backup::is_bind;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::service::Service;
+use skep_proto::shares;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_plugin::{Scope, scope_on};
 
@@ -16,7 +18,7 @@ use crate::state::slot_volumes::{self, SlotVolume};
 const REMOVED_USERS_KEPT: usize = 64;
 
 /// Whether a task may have written to its volumes.
-fn has_started(task: &Task) -> bool {
+pub(super) fn has_started(task: &Task) -> bool {
     let status = &task.status;
     let ran = matches!(status.state, TaskState::Complete | TaskState::Failed);
     ran || status.exit_code.is_some()
@@ -94,18 +96,20 @@ impl State {
         self.index_volumes_of(task.id, volumes);
     }
 
-    fn index_volumes_of(&mut self, task: TaskId, volumes: Vec<SlotVolume>) {
-        let names: BTreeSet<String> = volumes.into_iter().map(|it| it.name).collect();
+    pub(super) fn index_volumes_of(&mut self, task: TaskId, volumes: Vec<SlotVolume>) {
+        let mut names = BTreeSet::from_iter(volumes.into_iter().map(|volume| volume.name));
+        names.extend(self.volumes_of(task).iter().cloned());
         self.volumes
             .by_task
             .insert(task, names.into_iter().collect());
     }
 
-    /// Creates the records of the tasks that exist already. The task that last ran tells where a slot's data is.
-    pub(super) fn adopt_tasks(&mut self) {
+    /// Creates the records of the tasks that exist already, for the names that `is_new` selects. The task that last ran tells
+    /// where a slot's data is.
+    pub(super) fn adopt_tasks(&mut self, is_new: fn(&str) -> bool) {
         let has_volumes = |task: &Task| {
             let spec = self.template(task.service, task.template);
-            spec.is_some_and(|it| slot_volumes::written_names(it).next().is_some())
+            spec.is_some_and(|spec| !spec.container.mounts.is_empty())
         };
         let tasks: Vec<_> = self.tasks_where(has_volumes).cloned().collect();
         for task in tasks {
@@ -118,14 +122,20 @@ impl State {
             let started = has_started(&task);
             let is_live =
                 !task.status.state.ended() && (started || task.desired <= TaskState::Running);
-            let volumes = slot_volumes::owned_by_task(self, &task);
+            let mut volumes = slot_volumes::owned_by_task(self, &task);
+            volumes.retain(|volume| is_new(&volume.name));
             for volume in &volumes {
                 let mut mount = mount(&service, &task, volume, (node, task.version));
                 mount.started = started && (is_last || task.desired > TaskState::Running);
                 let home = slot_volumes::moved_to(self, &task, std::slice::from_ref(volume));
                 self.edit_volume(&volume.name, |edit| {
-                    if is_live && edit.state.node(node).is_some() {
-                        edit.volume.copies.entry(node).or_default();
+                    edit.is_adoption = true;
+                    let was_used = is_last && is_bind(&volume.name);
+                    if (is_live || was_used) && edit.state.node(node).is_some() {
+                        let copy = edit.volume.copies.entry(node).or_default();
+                        if was_used {
+                            copy.presence = Presence::Created;
+                        }
                     }
                     if edit.volume.copies.contains_key(&node) {
                         edit.note_directory(volume, node);
@@ -155,9 +165,7 @@ impl State {
     pub(in crate::state) fn has_data_for(&self, task: &Task, node: NodeId) -> bool {
         slot_volumes::owned_by_task(self, task).iter().any(|it| {
             let volume = self.volume(&it.name);
-            volume.is_some_and(|it| {
-                it.users_on(node).next().is_some() || it.mounts_on(node).next().is_some()
-            })
+            volume.is_some_and(|volume| volume.is_used_on(node))
         })
     }
 
@@ -169,7 +177,7 @@ impl State {
     }
 }
 
-fn mount(
+pub(super) fn mount(
     service: &Service,
     task: &Task,
     volume: &SlotVolume,
@@ -186,20 +194,33 @@ fn mount(
             previous: None,
             lacks_data: false,
         },
-        binds: matches!(task.slot, Slot::Replica(_)) && !in_batch,
+        // Only its binding gives the next global task an anonymous volume.
+        binds: matches!(task.slot, Slot::Replica(_)) && !in_batch || volume.anonymous.is_some(),
         started: false,
+        is_unwritten: false,
     }
 }
 
 impl VolumeEdit<'_> {
     /// Notes that a mount binds a directory. Its node is then asked whether that is local.
     fn note_directory(&mut self, volume: &SlotVolume, node: NodeId) {
-        if volume.directory {
+        if is_bind(self.name) {
+            self.add_path(node);
+        } else if volume.directory {
             let copy = self.volume.copies.entry(node).or_default();
             if !std::mem::replace(&mut copy.directory, true) {
                 copy.checked = None;
             }
         }
+    }
+
+    /// Adds the copy of a bind mount. The node's shares say whether it is local.
+    pub(super) fn add_path(&mut self, node: NodeId) {
+        let known = self.state.node(node);
+        let copy = self.volume.copies.entry(node).or_default();
+        copy.directory = true;
+        copy.shared =
+            known.is_some_and(|known| shares::contains(&known.description.labels, self.name));
     }
 
     /// Has a copy set aside if a task that is placed there would take it for its data. An older node cannot do that.
@@ -227,7 +248,7 @@ impl VolumeEdit<'_> {
     /// Asks for a copy to be renamed, if it exists.
     pub(super) fn set_aside(&mut self, node: NodeId) {
         let copy = self.volume.copies.entry(node).or_default();
-        if copy.presence > Presence::Expected {
+        if copy.presence > Presence::Expected && !is_bind(self.name) {
             copy.set_aside.get_or_insert(self.state.applied());
         }
         copy.outdated = false;
@@ -250,8 +271,12 @@ impl VolumeEdit<'_> {
         };
         if !mount.started && has_started(task) {
             mount.started = true;
-            self.start(user, mount);
-        } else if !mount.started && task.status.state == TaskState::Orphaned {
+            // A slot that has written before stays bound to wherever it runs.
+            if !mount.is_unwritten || self.volume.users.contains_key(user) {
+                self.start(user, mount);
+            }
+        } else if !mount.started && !mount.is_unwritten && task.status.state == TaskState::Orphaned
+        {
             mount.started = self.orphan(user, mount);
         }
         if let Some(copy) = self
@@ -302,7 +327,7 @@ impl VolumeEdit<'_> {
             && self.state.rules().reports_lost_writes()
     }
 
-    fn start(&mut self, user: &VolumeUser, mount: Mount) {
+    pub(super) fn start(&mut self, user: &VolumeUser, mount: Mount) {
         let new = mount.binding;
         if let Some(copy) = self.volume.copies.get_mut(&new.node) {
             copy.presence = copy.presence.max(Presence::Created);

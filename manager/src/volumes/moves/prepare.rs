@@ -150,7 +150,10 @@ fn directory_beside<'a>(
         let copy = state
             .volume(name)
             .and_then(|volume| volume.copies.get(&node.id));
-        copy.is_some_and(|copy| copy.directory && !copy.shared)
+        let is_unwritten = state
+            .volume(name)
+            .is_some_and(|volume| skep_proto::backup::is_bind(name) && volume.users.is_empty());
+        copy.is_some_and(|copy| copy.directory && !copy.shared) && !is_unwritten
     })
 }
 
@@ -198,7 +201,8 @@ pub(crate) fn prepare(
     }
     if let Some(name) = directory_beside(state, from, &volumes) {
         return Err(format!(
-            "its tasks also mount volume {name}, which binds a directory of the node, and skep cannot move that"
+            "its tasks also write to {}, which is a directory of the node, and skep cannot move that",
+            volumes::described(name)
         ));
     }
     let active = || all(state).iter().filter(|record| record.phase.is_active());

@@ -14,6 +14,7 @@ use tonic::transport::Channel;
 
 use crate::agent::Agent;
 use crate::agent::task::TaskRuntime;
+use crate::agent::witnesses;
 use crate::node::clock::since_boot;
 
 /// Interval between renewals.
@@ -28,10 +29,8 @@ pub(super) async fn renew<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, ch
     loop {
         let current = assignment.borrow().clone();
         let tasks = current.iter().flat_map(|it| it.tasks.values());
-        let tasks: Vec<Vec<u8>> = tasks
-            .filter(|it| it.spec.fenced)
-            .map(|it| it.id.to_bytes())
-            .collect();
+        let leased = tasks.filter(|task| task.spec.fenced || task.witnesses().is_some());
+        let tasks = Vec::from_iter(leased.map(|task| task.id.to_bytes()));
         if !tasks.is_empty() {
             // The managers count from a later moment, so the lease ends here before it does there.
             let until = since_boot().saturating_add(LEASE);
@@ -46,8 +45,9 @@ pub(super) async fn renew<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, ch
                     while passing.try_join_next().is_some() {}
                     for task in granted.keys().copied() {
                         let agent = Arc::clone(&agent);
-                        // It fails for a task that has no container yet. One slow supervisor delays no other.
-                        passing.spawn(async move { drop(agent.exec().lease(task, until).await) });
+                        // One slow supervisor delays no other.
+                        passing
+                            .spawn(async move { witnesses::pass_lease(&agent, task, until).await });
                     }
                     agent.leases().grant(granted);
                 }

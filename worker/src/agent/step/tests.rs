@@ -21,6 +21,7 @@ fn task(desired: TaskState, drained: bool) -> AssignedTask {
         auth: None,
         files: Vec::new(),
         surroundings: None,
+        data: None,
         id: TaskId::new(1),
         service: ServiceId::new(1),
         service_name: "web".into(),

@@ -3,16 +3,18 @@
 use std::future::Future;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_image::Source;
-use skep_proto::assignment::AssignedTask;
+use skep_proto::assignment::{AssignedTask, MountData};
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient};
 use skep_proto::task::TaskState;
 use skep_runtime::cgroup::Group;
 use skep_runtime::runtime::{ExecPlan, RunOutcome};
+use tokio::sync::Notify;
 
 use super::request::container_request;
 use crate::containers::container::ContainerManager;
@@ -176,6 +178,15 @@ pub trait TaskRuntime: Send + Sync + 'static {
 
     /// Learns that a task has become healthy or unhealthy.
     fn health_changed(&self, _task: TaskId, _is_healthy: bool) {}
+
+    /// Says which of its mounts a task has written to. A write to one of the others notifies `wake`.
+    fn mount_data(
+        &self,
+        _task: &AssignedTask,
+        _wake: &Arc<Notify>,
+    ) -> impl Future<Output = Result<Vec<MountData>, ExecError>> + Send {
+        std::future::ready(Ok(Vec::new()))
+    }
 
     /// Lists this node's named volumes in ascending order. Blocks briefly.
     fn volumes(&self) -> Vec<String> {
@@ -352,6 +363,17 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
 
     fn was_interrupted(&self, task: TaskId) -> bool {
         self.container(task).is_ok_and(|it| it.was_interrupted())
+    }
+
+    async fn mount_data(
+        &self,
+        task: &AssignedTask,
+        wake: &Arc<Notify>,
+    ) -> Result<Vec<MountData>, ExecError> {
+        let keeps_anonymous = task.data.as_ref().is_some_and(|data| data.keeps_anonymous);
+        let task = super::templates::expand_templates(task);
+        let task = task.map_err(|error| ExecError::from_chain(&error))?;
+        Self::mount_data(self, task.id, &task.spec.container, keeps_anonymous, wake).await
     }
 
     fn volumes(&self) -> Vec<String> {

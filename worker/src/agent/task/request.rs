@@ -26,6 +26,9 @@ pub(crate) fn container_request(task: &AssignedTask) -> ContainerRequest {
         addresses: own_addresses(&task.attachments),
         host_network: Predefined::of_task(&task.spec) == Some(Predefined::Host),
         joins: Default::default(),
+        kept_volumes: (task.data.as_ref())
+            .map(|data| data.volumes.clone())
+            .unwrap_or_default(),
     }
 }
 

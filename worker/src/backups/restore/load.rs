@@ -286,6 +286,35 @@ impl Restore {
         )))
     }
 
+    /// Downloads the sources that the dump does not cover, in place of the copies that the load has had for them.
+    pub(super) async fn fetch_beside_dump(
+        &self,
+        repository: &Repository<'_>,
+        id: &str,
+    ) -> Result<(), BackupError> {
+        if !exists(&self.directory.join(LOADED)) {
+            return Ok(());
+        }
+        let files = repository
+            .snapshot(id)
+            .await?
+            .entry()
+            .unwrap_or_default()
+            .files;
+        for source in self.outermost() {
+            let stored = self.stored(source);
+            if files.iter().any(|saved| saved == stored) {
+                let copy = self.downloaded(source);
+                blocking(move || remove(&copy)).await?;
+                let target = self.target_of(source);
+                repository
+                    .restore(id, &[stored], &target, self.is_drill)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
     /// Puts the loaded copies where a download would have left them, once the container of the last task is removed.
     pub(super) async fn stage_when_unused(&self) -> Result<(), BackupError> {
         let started = Instant::now();

@@ -120,6 +120,7 @@ fn hello(args: &[&str]) -> ContainerRequest {
         auth: None,
         addresses: Vec::new(),
         host_network: false,
+        kept_volumes: Default::default(),
         joins: Default::default(),
     }
 }

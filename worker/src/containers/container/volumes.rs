@@ -1,7 +1,9 @@
 //! The volumes of a task, those it names and those that its image wants, and from them all of its mounts.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use skep_proto::assignment::MountData;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{ContainerSpec, Mount, MountSource, VolumeUse};
 
@@ -13,6 +15,7 @@ use crate::containers::request::NAME;
 use crate::volumes::{AcquiredVolume, VolumeError, VolumeOrigin, VolumeRequest, Volumes};
 use skep_image::{Source, StoredImage};
 use skep_runtime::runtime::Container;
+use tokio::sync::Notify;
 
 /// The mounts and volumes acquired for a task.
 #[derive(Debug, Default)]
@@ -74,6 +77,64 @@ impl<S: Source + 'static> ContainerManager<S> {
         })
         .await
     }
+
+    /// Says which of its mounts a task has written to. With `keeps_anonymous`, such an anonymous volume outlives the task from
+    /// now on. A write to one of the others notifies `wake`.
+    pub(crate) async fn mount_data(
+        &self,
+        task: TaskId,
+        spec: &ContainerSpec,
+        keeps_anonymous: bool,
+        wake: &Arc<Notify>,
+    ) -> Result<Vec<MountData>, ExecError> {
+        let Ok(container) = self.container(task) else {
+            return Ok(Vec::new());
+        };
+        let named = spec
+            .written_sources()
+            .map(|source| (source.to_owned(), None));
+        let mut sources = Vec::from_iter(named);
+        for mount in container.mounts().iter().filter(|_| keeps_anonymous) {
+            let is_writable = !mount.options.iter().any(|option| option == "ro");
+            let name = (mount.source.as_deref()).and_then(|path| self.volumes.name_at(path));
+            // A bind mount of Docker's directory leads to a volume too.
+            let is_in_spec = |name: &String| {
+                spec.mounts.iter().any(|own| {
+                    own.data_source() == Some(name)
+                        || !own.is_anonymous() && Path::new(&own.target) == mount.target
+                })
+            };
+            let target = mount.target.to_string_lossy().into_owned();
+            let name = name.filter(|name| is_writable && !is_in_spec(name));
+            sources.extend(name.map(|name| (name, Some(target))));
+        }
+        if sources.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let (volumes, since, wake) = (self.volumes.clone(), container.created_ms(), wake.clone());
+        off_runtime(move || {
+            let mut found = Vec::new();
+            for (source, target) in sources {
+                let is_unwritten = if target.is_none() {
+                    volumes.is_unwritten(&source, since, &wake)
+                } else {
+                    let kept = volumes.keep_if_written(&source, since, &wake);
+                    match kept.map_err(|error| ExecError::from_chain(&error))? {
+                        Some(is_kept) => !is_kept,
+                        None => continue,
+                    }
+                };
+                found.push(MountData {
+                    source,
+                    target,
+                    is_unwritten,
+                });
+            }
+            Ok(found)
+        })
+        .await
+    }
 }
 
 /// Counts a container that was found running as a writer of its volumes.
@@ -94,26 +155,26 @@ pub(super) fn restore_writer(volumes: &Volumes, id: TaskId, container: &Containe
     }
 }
 
-/// Returns a notice if a `VOLUME` of the image lies below a mount that seems to keep its data. `all` has the mounts of
-/// the spec first, and `own` is their number.
-fn hidden_by_image_volume(all: &[(Mount, Target)], own: usize) -> Option<String> {
-    let (of_spec, of_image) = all.split_at_checked(own)?;
-    let keeps_data = |mount: &Mount| match &mount.source {
-        MountSource::Volume(volume) => volume.name.is_some(),
-        MountSource::Bind { .. } => true,
-        MountSource::Tmpfs { .. } => false,
-    };
-
-    of_image.iter().find_map(|(declared, below)| {
-        let (mount, _) = of_spec.iter().find(|(mount, above)| {
-            !mount.read_only && keeps_data(mount) && below.resolved.starts_with(&above.resolved)
-        })?;
-        Some(format!(
-            "the image's VOLUME {} is not part of the mount at {}, so each new task starts without that data; mount a \
-             named volume there",
-            declared.target, mount.target
-        ))
-    })
+/// Names an anonymous volume after the one that the task's predecessor has written to at its target.
+fn take_over(
+    volumes: &Volumes,
+    request: &ContainerRequest,
+    mount: &mut Mount,
+    target: &Target,
+) -> Result<(), ExecError> {
+    let mut kept = request.kept_volumes.iter();
+    let found =
+        kept.find(|(at, _)| [&*target.resolved, Path::new(&mount.target)].contains(&Path::new(at)));
+    if let Some((_, name)) = found
+        && let MountSource::Volume(wanted) = &mut mount.source
+        && wanted.name.is_none()
+    {
+        let is_kept = volumes.can_take_over(name, request.id);
+        if is_kept.map_err(|error| ExecError::from_chain(&error))? {
+            wanted.name = Some(name.clone());
+        }
+    }
+    Ok(())
 }
 
 /// Gives a task its volumes and plans its mounts. `own` is where containers have their own files. Blocks for as long as a
@@ -127,9 +188,9 @@ pub(super) fn acquire(
     let mut acquired = Acquired::default();
     let mut notes = Vec::new();
     let all = mounts::with_targets(&request.spec.mounts, image)?;
-    notes.extend(hidden_by_image_volume(&all, request.spec.mounts.len()));
     for (mut mount, target) in all {
         mounts::redirect_docker_volumes(&mut mount, volumes);
+        take_over(volumes, request, &mut mount, &target)?;
         let mut given = None;
         if let MountSource::Volume(wanted) = &mount.source {
             if let Some(name) = wanted.name.as_ref().filter(|_| !mount.read_only) {

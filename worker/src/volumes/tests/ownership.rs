@@ -21,6 +21,7 @@ fn join(volumes: &Volumes, node: u128, index: u64) {
         auth: None,
         files: Vec::new(),
         surroundings: None,
+        data: None,
     };
     let mut assignment = Assignment::default();
     assignment.generation.index = index;

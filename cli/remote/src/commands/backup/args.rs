@@ -75,10 +75,13 @@ pub(crate) struct ConfigArgs {
     /// Bytes per second that a backup may read from the disk and upload [default: 100m].
     #[arg(long, value_name = "BYTES", value_parser = read::bytes)]
     pub(crate) limit_io: Option<u64>,
+    /// Let a cluster that was rebuilt from a backup write to the repository. The original cluster must be gone.
+    #[arg(long)]
+    pub(crate) take_over: bool,
     /// Remove the settings. The repository is not changed.
     #[arg(long, conflicts_with_all = [
         "repository", "password_secret", "env_secret", "cluster_schedule", "cluster_keep", "limit_memory", "limit_io",
-        "cacert_secret", "append_only", "check_schedule"
+        "cacert_secret", "append_only", "check_schedule", "take_over"
     ])]
     pub(crate) disable: bool,
 }

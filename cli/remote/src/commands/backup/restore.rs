@@ -327,7 +327,8 @@ async fn adopt(client: &Client, repository: wire::BackupRepository) -> anyhow::R
     };
     client.call(rpc::CONFIGURE_BACKUPS, &message).await?;
     output::line(&format!(
-        "\nRestores and new backups use {location}, with the credentials that you gave."
+        "\nRestores read {location}, with the credentials that you gave.\nThis cluster makes no backups yet. Unless this is a \
+         rehearsal, start them with: skep backup config --take-over"
     ))?;
     Ok(())
 }

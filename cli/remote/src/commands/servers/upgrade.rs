@@ -76,6 +76,7 @@ pub(super) async fn run(
         timeout: args.timeout.max(MIN_RESTORE_TIMEOUT),
     };
     if args.plan {
+        super::new_defaults::print(&upgrade.manager).await?;
         let nodes = Vec::from_iter(pending.iter().map(|member| member.node.clone()));
         return stop.print_plan(&upgrade.manager, &nodes).await;
     }

@@ -70,7 +70,7 @@ pub(crate) struct RollbackArgs {
 /// Flags in place of the keys of the top-level `x-skep`.
 #[derive(Args, Debug, Default)]
 pub(crate) struct BackupArgs {
-    /// Back up each service with data at these times, unless it has a schedule of its own. Give it at each deploy.
+    /// Back up each service with data at these times, unless it has a schedule of its own. Later deploys keep it.
     #[arg(long, value_name = "CRON")]
     pub(crate) backup: Option<String>,
     /// Which backups of those services to keep, such as last=3,daily=7.

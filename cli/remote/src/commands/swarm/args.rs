@@ -195,7 +195,7 @@ pub(crate) struct ClusterArgs {
     /// Time after which the tasks of a down node are orphaned and their addresses reused.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub orphan_after: Option<Duration>,
-    /// Silence after which tasks with a local volume are replaced; 0s treats them like other tasks.
+    /// Silence after which tasks with data on their node are given up; 0s treats them like other tasks.
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub stateful_lost_after: Option<Duration>,
     /// Rebalance all services once a node that joined or returned has been available for this long; 0s is never.

@@ -103,7 +103,7 @@ impl Restore {
             return Err(BackupError::Refused(format!(
                 "up to {missing}% of the data is missing after a restart: the service's dump has {bytes} bytes, against {} in the backup and {} before the load; \
                  load the dump through the server, and have the server save its data in a volume. If the data is complete, update \
-                 the service with a --backup-drill-command that tests it, or with --backup-load-tolerance {missing}",
+                 the service with --backup-load-tolerance {missing}",
                 sizes.stored, sizes.empty
             )));
         }

@@ -1,4 +1,4 @@
-//! Warnings about labels that do not do what their author probably expects. Pure.
+//! Finds the labels that do not do what their author probably expects. Pure.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,15 @@ const PREFIX: &str = "skep.";
 
 type Labels = BTreeMap<String, String>;
 
-/// Returns the warnings about the labels that `spec` has and `old` does not.
-pub(super) fn warnings(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Vec<String> {
+/// Describes a label in skep's namespace that would have no effect, unless `old` has it too.
+pub(super) fn without_effect(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option<String> {
     let of_service = Vec::from_iter(option::ALL.iter().map(|option| option.label));
     let of_container = profiles::LABELS.to_vec();
 
-    let mut warnings = Vec::new();
     for name in added(&spec.labels, old.map(|old| &*old.labels)) {
         if name != PLATFORM_LABEL && !of_service.contains(&name) {
             let is_misplaced = of_container.contains(&name) || name.starts_with(secret_env::LABEL);
-            warnings.push(if is_misplaced {
+            return Some(if is_misplaced {
                 format!("the service label {name} has no effect; set it as a container label")
             } else {
                 unknown("service", name, &of_service)
@@ -30,20 +29,24 @@ pub(super) fn warnings(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Vec<Str
     let old_labels = old.map(|old| &old.task.container.labels);
     for name in added(&spec.task.container.labels, old_labels) {
         if of_service.contains(&name) {
-            warnings.push(format!(
+            return Some(format!(
                 "the container label {name} has no effect; set it as a service label (deploy.labels in a stack)"
             ));
-        } else if !of_container.contains(&name) && !name.starts_with(secret_env::LABEL) {
+        }
+        if !of_container.contains(&name) && !name.starts_with(secret_env::LABEL) {
             let variable = name.rsplit('.').next().unwrap_or_default();
             let variable = format!("{}{variable}", secret_env::LABEL);
             let known = [&of_container[..], &of_service[..], &[variable.as_str()][..]].concat();
-            warnings.push(unknown("container", name, &known));
+            return Some(unknown("container", name, &known));
         }
     }
+    None
+}
 
+/// Returns the warnings about the labels that `spec` has and `old` does not.
+pub(super) fn warnings(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Vec<String> {
     let new_schedule = schedule(spec).filter(|new| old.and_then(schedule) != Some(*new));
-    warnings.extend(new_schedule.and_then(differs_from_crontab));
-    warnings
+    Vec::from_iter(new_schedule.and_then(differs_from_crontab))
 }
 
 /// Returns the names of the new labels in skep's namespace.
@@ -104,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_label_without_effect_is_named_once() {
+    fn a_new_label_without_effect_is_refused() {
         for (of_container, name, expected) in [
             (false, "skep.shedule", "did you mean skep.schedule?"),
             (false, "SKEP.Priority", "did you mean skep.priority?"),
@@ -126,10 +129,10 @@ mod tests {
             };
             labels.insert(name.to_owned(), "1".to_owned());
 
-            let found = warnings(&spec, None).concat();
+            let found = without_effect(&spec, None).unwrap_or_default();
             assert!(found.contains(expected), "{name}: {found}");
             assert_eq!(found.is_empty(), expected.is_empty(), "{name}: {found}");
-            assert_eq!(warnings(&spec, Some(&spec)), [""; 0]);
+            assert_eq!(without_effect(&spec, Some(&spec)), None);
         }
     }
 

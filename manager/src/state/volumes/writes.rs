@@ -1,0 +1,239 @@
+//! Records what nodes say about the writes of their tasks, and has readers follow a writer. Pure.
+
+use skep_proto::assignment::{MountData, TaskData};
+use skep_proto::backup::is_bind;
+use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::Feature;
+use skep_proto::option::VolumeLoss;
+use skep_proto::service::Service;
+use skep_proto::task::{Task, TaskState};
+
+use super::tasks::{has_started, mount};
+use super::{Anonymous, Volume, VolumeEdit, VolumeUser};
+use crate::state::State;
+use crate::state::slot_volumes::{self, SlotVolume};
+
+impl State {
+    /// Starts the records of bind mounts. Nobody knows what their tasks have written, so all count as data.
+    pub(super) fn adopt_directories(&mut self) {
+        self.adopt_tasks(is_bind);
+        // Other settings have implied this one, and nothing tells those cases from a user's choice.
+        self.edit_volume_settings(|settings| {
+            settings
+                .on_loss
+                .take_if(|on_loss| *on_loss == VolumeLoss::Empty);
+        });
+    }
+
+    /// Whether a node's report about a task would change the records.
+    pub(crate) fn is_news(&self, task: &Task, data: &TaskData) -> bool {
+        let Some(service) = self.service(task.service) else {
+            return false;
+        };
+        let key = (VolumeUser::new(&service.spec.name, task.slot), task.id);
+        let differs = |reported: &MountData| {
+            let known = self
+                .volume(&reported.source)
+                .and_then(|volume| volume.mounts.get(&key));
+            match known {
+                None => reported.target.is_some(),
+                Some(known) if reported.is_unwritten => {
+                    !(known.started
+                        || known.is_unwritten
+                        || always_binds(
+                            &reported.source,
+                            self.volume(&reported.source),
+                            known.binding.exclusive,
+                        ))
+                }
+                Some(known) => known.is_unwritten,
+            }
+        };
+        let is_leased = self.task_condition(task.id, &task.status).is_leased;
+        self.has(Feature::SlotData)
+            && !task.status.state.ended()
+            && (data.is_leased && !is_leased || data.mounts.iter().any(differs))
+    }
+
+    pub(super) fn track_writes(&mut self, id: TaskId, data: &TaskData) {
+        let task = self
+            .task(id)
+            .filter(|task| self.is_news(task, data))
+            .cloned();
+        let Some((task, node)) = task.and_then(|task| task.node.map(|node| (task, node))) else {
+            return;
+        };
+        let Some(service) = self.service(task.service).cloned() else {
+            return;
+        };
+        if data.is_leased {
+            self.task_conditions.entry(id).or_default().is_leased = true;
+        }
+
+        let user = VolumeUser::new(&service.spec.name, task.slot);
+        for reported in &data.mounts {
+            if !self.volumes_of(id).contains(&reported.source) {
+                let Some(target) = &reported.target else {
+                    continue;
+                };
+                self.mount_anonymous(&service, &task, node, (&reported.source, target));
+            }
+            self.edit_volume(&reported.source, |edit| {
+                edit.note_write(&user, id, reported)
+            });
+        }
+    }
+
+    /// Adds an anonymous volume that a node has created for a task.
+    fn mount_anonymous(
+        &mut self,
+        service: &Service,
+        task: &Task,
+        node: NodeId,
+        (name, target): (&String, &String),
+    ) {
+        // A node must not make another volume its task's own.
+        if self
+            .volume(name)
+            .is_some_and(|known| known.copies.keys().any(|other| *other != node))
+            || !slot_volumes::keeps_anonymous(service)
+        {
+            return;
+        }
+        let user = VolumeUser::new(&service.spec.name, task.slot);
+        let volume = SlotVolume {
+            name: name.clone(),
+            plugin: None,
+            directory: false,
+            anonymous: Some(target.clone()),
+            writable: true,
+            portable: true,
+            exclusive: service.spec.mode.replicas() == Some(1),
+        };
+
+        // The slot goes on with the volume of the task that should run.
+        let others = self.anonymous_volumes_of(&user);
+        let others = others.filter(|(other, known)| {
+            *other != name && known.target == *target && known.written > 0
+        });
+        let others = Vec::from_iter(others.map(|(other, _)| other.clone()));
+        if task.desired > TaskState::Running && !others.is_empty() {
+            return;
+        }
+        for other in others {
+            self.edit_volume(&other, |edit| edit.give_up(&user, volume.exclusive));
+        }
+
+        let mut new = mount(service, task, &volume, (node, self.applied()));
+        (new.started, new.is_unwritten) = (has_started(task), true);
+        self.edit_volume(name, |edit| {
+            let target = target.clone();
+            edit.volume
+                .anonymous
+                .get_or_insert(Anonymous { target, written: 0 });
+            edit.volume.copies.entry(node).or_default();
+            edit.volume.mounts.insert((user, task.id), new);
+        });
+        self.index_volumes_of(task.id, vec![volume]);
+    }
+}
+
+/// The only writer of a named volume is bound from its start. Its first write may come just before its node fails, and a user
+/// who names a volume means it to hold data.
+fn always_binds(name: &str, volume: Option<&Volume>, is_exclusive: bool) -> bool {
+    is_exclusive && !is_bind(name) && volume.is_none_or(|volume| volume.anonymous.is_none())
+}
+
+impl Volume {
+    /// Returns the nodes on which another service than `reader` writes to a local copy.
+    pub(crate) fn writer_nodes(&self, state: &State, reader: &str, is_path: bool) -> Vec<NodeId> {
+        // A bind mount is often writable without need, so only a write counts.
+        let mounted = self
+            .mounts
+            .iter()
+            .filter(|((_, task), _)| !is_path && super::is_wanted(state, *task));
+        let all = mounted
+            .map(|((user, _), mount)| (user, &mount.binding))
+            .chain(&self.users);
+        let writers = all.filter(|(user, binding)| {
+            binding.writable
+                && &*user.service != reader
+                && state.service_named(&user.service).is_some()
+        });
+
+        let mut nodes = Vec::from_iter(writers.map(|(_, binding)| binding.node));
+        nodes.sort();
+        nodes.dedup();
+        if self.copies.values().any(|copy| copy.shared) {
+            nodes.clear();
+        }
+        nodes
+    }
+}
+
+impl VolumeEdit<'_> {
+    fn note_write(&mut self, user: &VolumeUser, task: TaskId, reported: &MountData) {
+        let key = (user.clone(), task);
+        let Some(mut mount) = self.volume.mounts.get(&key).copied() else {
+            return;
+        };
+        if reported.is_unwritten {
+            // Once a task has started, a daemon that has restarted since may not know all that it has written.
+            mount.is_unwritten |= !mount.started
+                && !always_binds(self.name, Some(self.volume), mount.binding.exclusive);
+        } else if std::mem::take(&mut mount.is_unwritten) {
+            if let Some(anonymous) = self
+                .volume
+                .anonymous
+                .as_mut()
+                .filter(|known| known.written == 0)
+            {
+                anonymous.written = self.state.applied();
+            }
+            if mount.started {
+                self.start(user, mount);
+            }
+        }
+        self.volume.mounts.insert(key, mount);
+    }
+
+    /// Ends a user's claim to an anonymous volume. That of a single replica stays as an outdated copy, which no prune removes.
+    fn give_up(&mut self, user: &VolumeUser, is_exclusive: bool) {
+        let Some(binding) = self.volume.users.remove(user) else {
+            return;
+        };
+        if is_exclusive {
+            self.outdate(binding.node);
+        }
+        self.drop_if_unneeded(binding.node);
+    }
+
+    /// Stops the tasks that only read this data, and do so on a node where nobody writes it. Their successors go to the writer.
+    pub(super) fn stop_stray_readers(&mut self) {
+        let state = self.state;
+        for service in state.services() {
+            let mut mounts = service.spec.task.container.mounts.iter();
+            if !mounts.any(|mount| mount.read_only && mount.data_source() == Some(self.name)) {
+                continue;
+            }
+            let writers = self
+                .volume
+                .writer_nodes(state, &service.spec.name, is_bind(self.name));
+            if service.spec.mode.is_job() || !state.can_follow(service, &writers) {
+                continue;
+            }
+
+            let is_stray = |task: &&std::sync::Arc<Task>| {
+                task.desired <= TaskState::Running
+                    && task.node.is_some_and(|node| !writers.contains(&node))
+                    && !state.has_own_data(service, task.slot)
+            };
+            self.stop.extend(
+                state
+                    .tasks_of(service.id)
+                    .filter(is_stray)
+                    .map(|task| task.id),
+            );
+        }
+    }
+}

@@ -1,0 +1,92 @@
+//! A backup holds the data of every kind of mount.
+
+use serde_json::json;
+use skep_harness::cluster::Cluster;
+use skep_harness::packages;
+
+use super::site::{ON, Site, debian_restic};
+use crate::SKEP;
+
+const MARKS: &str = "/declared/mark /rows/mark /out/mark";
+
+/// A service `db` with a volume of its image, a named volume and a bind mount, each with the mark `first`.
+fn with_three_mounts() -> Site {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
+    let config = json!({"Cmd": ["/bin/busybox", "sleep", "600"], "Volumes": {"/declared": {}}});
+    site.write(
+        "db.tar",
+        packages::image(
+            "localhost/db:1",
+            &packages::tree(&["busybox-static"]),
+            config,
+        ),
+    );
+    site.load(ON, "db.tar");
+    site.configure("");
+    site.ok(&format!(
+        "service create -q --name db --update-monitor 100ms --stop-grace-period 0s --backup @yearly \
+         --mount source=rows,target=/rows --mount type=bind,source={},target=/out localhost/db:1",
+        site.path("out")
+    ));
+    mark(&site, "first");
+    site
+}
+
+fn mark(site: &Site, text: &str) {
+    site.exec(ON, "db", &format!("echo {text} | tee {MARKS}"));
+}
+
+fn marks(site: &Site) -> String {
+    site.exec(ON, "db", &format!("cat {MARKS}"))
+        .replace('\n', " ")
+}
+
+#[test]
+fn an_update_a_drill_and_a_restore_keep_every_mount() {
+    let site = with_three_mounts();
+    site.ok("service update -q --force db");
+    assert_eq!(marks(&site), "first first first");
+
+    site.back_up("db");
+    mark(&site, "second");
+    for mark in MARKS.split(' ') {
+        site.ok(&format!(
+            "drill restore db -- /bin/busybox grep first {mark}"
+        ));
+    }
+    assert_eq!(marks(&site), "second second second");
+    site.ok("backup restore db");
+    assert_eq!(marks(&site), "first first first");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_dump_stands_for_one_mount_and_the_others_are_saved_as_files() {
+    let site = with_three_mounts();
+    let dump = [
+        "service",
+        "update",
+        "-q",
+        "--backup-dump=cat /rows/mark",
+        "--backup-load=cat >/rows/mark",
+        "db",
+    ];
+    site.cluster
+        .skep(ON, &[&dump[..], &["--backup-dump-mount=/rows"]].concat());
+    site.back_up("db");
+    mark(&site, "second");
+    site.ok("backup restore db");
+    assert_eq!(marks(&site), "first first first");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn no_drill_passes_on_a_backup_that_lacks_a_mount() {
+    let site = with_three_mounts();
+    site.ok("service update -q --backup-exclude /out db");
+    site.back_up("db");
+    site.ok("drill restore db -- /bin/busybox grep first /rows/mark");
+
+    site.ok("service update -q --label-rm skep.backup-exclude db");
+    site.fails("drill restore db -- /bin/busybox true", &site.path("out"));
+}

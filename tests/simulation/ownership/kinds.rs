@@ -1,0 +1,278 @@
+//! Every kind of mount is data once a task has written to it: bind mounts, anonymous volumes and shares.
+
+use skep_harness::world::simulate_with_bind_mounts;
+use skep_manager::plan::fence;
+use skep_manager::plan::volumes::check_new;
+use skep_proto::assignment::{MountData, SlotData, TaskData};
+use skep_proto::spec::{Mode, STACK_LABEL};
+use skep_proto::task::Task;
+
+use super::*;
+use crate::seeds::Seeds;
+
+const BIND: &str = "type=bind,source=/srv/db,target=/data";
+const NFS: &str = "source=rows,target=/data,volume-opt=type=nfs,volume-opt=device=:/rows";
+
+fn mounting(mount: &'static str) -> impl Fn(&mut ServiceSpec) {
+    move |spec| spec.task.container.mounts = vec![skep_proto::mount::mount(mount).unwrap()]
+}
+
+/// A cluster with no setting, whose tasks are placed and have not started.
+fn placed(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Bench {
+    let mut bench = running(nodes, 0, how);
+    bench.operate(VolumeOperation::SetOnLoss(None));
+    for node in 1..=u128::from(nodes) {
+        bench.edit_node(node, |node| node.description.door = Some(2377));
+    }
+    bench.scale(replicas);
+    bench.settle();
+    bench
+}
+
+impl Bench {
+    /// The node of a task says whether it has written to `/srv/db`, or to an anonymous volume of this name.
+    fn tells(&mut self, task: &Task, source: &str, is_written: bool) {
+        let mounts = vec![MountData {
+            source: source.to_owned(),
+            target: (!source.starts_with('/')).then(|| "/data".to_owned()),
+            is_unwritten: !is_written,
+        }];
+        self.operate(VolumeOperation::TaskData(
+            task.id,
+            TaskData {
+                mounts,
+                is_leased: false,
+            },
+        ));
+    }
+
+    fn data_of(&self, task: &Task) -> SlotData {
+        let assigned = assign(&self.state, task.node.unwrap(), 1);
+        assigned.tasks[&task.id].data.clone().unwrap()
+    }
+
+    fn refusal(&self, change: impl FnOnce(&mut ServiceSpec)) -> String {
+        let old = self.service();
+        let mut spec = ServiceSpec::clone(&old.spec);
+        change(&mut spec);
+        let new = revised(&self.state, &old, spec, Author::default());
+        check_update(&self.state, &old, &new)
+            .err()
+            .unwrap_or_default()
+    }
+}
+
+#[test]
+fn bind_mounts_keep_their_writes_in_random_worlds() {
+    let mut kept = 0;
+    for seed in Seeds::first(30).iter() {
+        kept += simulate_with_bind_mounts(seed)
+            .unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"))
+            .kept;
+    }
+    assert!(kept > 0);
+}
+
+#[test]
+fn a_slot_waits_for_its_node_only_once_it_has_written() {
+    for (source, how) in [
+        ("/srv/db", &mounting(BIND) as &dyn Fn(&mut ServiceSpec)),
+        ("anon", &plain),
+    ] {
+        for is_written in [true, false] {
+            let mut bench = placed(3, 1, how);
+            bench.tells(&bench.only(), source, false);
+            bench.converge();
+            bench.tells(&bench.only(), source, is_written);
+            bench.lose(1);
+            assert_eq!(bench.places(), [if is_written { 0 } else { 2 }], "{source}");
+        }
+    }
+}
+
+#[test]
+fn the_node_of_a_bind_mount_outlasts_a_scale_to_0_and_a_removal_until_the_user_names_another() {
+    let mut bench = placed(3, 1, mounting(BIND));
+    bench.converge();
+    bench.scale(0);
+    bench.converge();
+    bench.lose(1);
+    bench.redeploy(1, mounting(BIND));
+    assert_eq!(bench.other_places(), [0]);
+    let error = bench.others()[0].status.error.clone();
+    assert!(
+        error.contains("skep volume use /srv/db --node NODE"),
+        "{error}"
+    );
+
+    let choice = Choice {
+        name: "/srv/db".to_owned(),
+        node: Some(NodeId::new(3)),
+        ..Choice::default()
+    };
+    bench.operate(choose(&bench.state, &choice).unwrap());
+    bench.converge_all();
+    assert_eq!(bench.other_places(), [3]);
+}
+
+#[test]
+fn the_next_task_gets_an_anonymous_volume_that_is_first_written_at_the_stop() {
+    let mut bench = placed(2, 1, plain);
+    let old = bench.only();
+    bench.tells(&old, "anon", false);
+    bench.converge();
+    bench.other(3, only_on("node.hostname==node-1"));
+
+    bench.new_version();
+    bench.tells(&old, "anon", true);
+    bench.converge();
+    let new = bench.only();
+    assert!(new.id != old.id && new.node == old.node, "{new:?}");
+    assert_eq!(bench.data_of(&new).volumes["/data"], "anon");
+
+    bench.change(policy("empty"));
+    assert_eq!(bench.data_of(&new), SlotData::default());
+}
+
+#[test]
+fn replicas_keep_their_anonymous_volumes_in_updates_and_fail_over_without_them() {
+    let mut bench = placed(3, 2, |spec| spec.update.order = UpdateOrder::StartFirst);
+    bench.converge();
+    for task in bench.wanted() {
+        bench.tells(&task, &format!("anon{}", task.slot), true);
+    }
+    bench.new_version();
+    assert_eq!(bench.update().config.order, UpdateOrder::StopFirst);
+    bench.converge_all();
+    for task in bench.wanted() {
+        assert_eq!(
+            bench.data_of(&task).volumes["/data"],
+            format!("anon{}", task.slot)
+        );
+    }
+
+    bench.session(1, SessionState::Silent);
+    bench.converge();
+    assert_eq!(bench.places(), [2, 3]);
+    let moved = bench
+        .tasks(|task| task.node == Some(NodeId::new(3)))
+        .remove(0);
+    assert!(bench.data_of(&moved).volumes.is_empty());
+}
+
+#[test]
+fn the_rise_of_the_level_adopts_bind_mounts_and_restarts_nothing() {
+    let mut bench = Bench::new((1..=2).map(builders::up_node).collect());
+    bench.edit_cluster(|cluster| cluster.feature_level = 9);
+    let mut task = builders::task_spec();
+    task.container.mounts = vec![skep_proto::mount::mount(BIND).unwrap()];
+    bench.create(1, task);
+    bench.converge();
+    let before = bench.only();
+
+    bench.edit_cluster(|cluster| cluster.feature_level = 10);
+    bench.converge();
+    assert_eq!(bench.only(), before);
+    bench.lose(1);
+    bench.waits_with("node-1, which has the bind mount /srv/db");
+}
+
+#[test]
+fn data_that_has_had_one_writer_gets_no_second() {
+    let two = |spec: &mut ServiceSpec| spec.mode = Mode::Replicated { replicas: 2 };
+    for mount in [BIND, NFS, "source=rows,target=/data"] {
+        let mut bench = placed(2, 1, mounting(mount));
+        bench.converge();
+        assert!(
+            bench.refusal(two).contains("--volume-writers many"),
+            "{mount}"
+        );
+        let many = |spec: &mut ServiceSpec| {
+            two(spec);
+            spec.labels
+                .insert("skep.volume-writers".into(), "many".into());
+        };
+        assert_eq!(bench.refusal(many), "");
+
+        let mut staging =
+            builders::service_spec("staging_db", 1, bench.service().spec.task.clone());
+        staging.labels.insert(STACK_LABEL.into(), "staging".into());
+        if let MountSource::Volume(volume) = &mut staging.task.container.mounts[0].source {
+            volume.labels.insert(STACK_LABEL.into(), "staging".into());
+        }
+        let refusal = check_new(&bench.state, &builders::service(7, staging))
+            .unwrap_err()
+            .to_string();
+        assert!(refusal.contains("which is not in its stack"), "{refusal}");
+    }
+
+    let mut bench = placed(2, 1, mounting(BIND));
+    bench.tells(&bench.only(), "/srv/db", false);
+    bench.converge();
+    assert_eq!(bench.refusal(two), "");
+}
+
+#[test]
+fn readers_follow_their_writer_also_if_they_have_started_first() {
+    for (written, read) in [
+        (
+            "source=rows,target=/data",
+            "source=rows,target=/data,readonly",
+        ),
+        (BIND, "type=bind,source=/srv/db,target=/data,readonly"),
+    ] {
+        let mut bench = placed(3, 3, mounting(read));
+        bench.converge();
+        assert_eq!(bench.places(), [1, 2, 3]);
+        bench.other(1, mounting(written));
+        bench.converge_all();
+        assert_eq!(bench.places(), bench.other_places().repeat(3), "{read}");
+    }
+
+    let mut bench = placed(2, 1, mounting("source=rows,target=/data"));
+    bench.converge();
+    let mut reader = builders::service_spec("reader", 1, builders::task_spec());
+    mounting("source=rows,target=/data,readonly")(&mut reader);
+    only_on("node.hostname==node-2")(&mut reader);
+    let refusal = check_new(&bench.state, &builders::service(7, reader))
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("written on node-1"), "{refusal}");
+}
+
+#[test]
+fn the_writer_of_a_share_is_replaced_only_once_it_has_certainly_stopped() {
+    // The nodes, whether the task has a lease, the witnesses with a steady session, and whether it is replaced.
+    for (nodes, is_leased, witnesses, is_replaced) in [
+        (3, true, 2, true),
+        (3, true, 1, false),
+        (3, false, 2, false),
+        (2, false, 1, false),
+    ] {
+        let mut bench = placed(nodes, 1, mounting(NFS));
+        bench.converge();
+        let old = bench.only();
+        assert_eq!(bench.data_of(&old).needs_lease, nodes > 2);
+        bench.operate(VolumeOperation::TaskData(
+            old.id,
+            TaskData {
+                mounts: Vec::new(),
+                is_leased,
+            },
+        ));
+        for node in bench.seen.nodes.values_mut().skip(1).take(witnesses) {
+            node.is_steady = true;
+        }
+
+        bench.session(1, SessionState::Silent);
+        bench.at(1_000);
+        bench.at(ClusterTime::from_millis(1_000).after(fence::WAIT).millis());
+        assert!(!bench.places().contains(&2));
+        bench.at(200_000);
+        assert_eq!(bench.places(), [if is_replaced { 2 } else { 0 }]);
+
+        bench.set(1, Availability::Drain);
+        bench.at(230_000);
+        assert_eq!(bench.places(), [2]);
+    }
+}
