@@ -130,6 +130,7 @@ impl NodeProxy for ProxyService {
             table: request.table,
             sampled: request.sampled,
             probe: true,
+            check: true,
             ..Default::default()
         };
         // The leader may give up while a proxy starts. Its next call would then start a second, and report the port as taken.

@@ -5,6 +5,7 @@
 
 mod ambiguity;
 pub mod apply;
+mod blanks;
 mod compose;
 mod convert;
 mod desired;

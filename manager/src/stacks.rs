@@ -4,21 +4,28 @@
 //! the services, and rolls an atomic release back if one has failed. So the result does not depend on the client.
 
 mod crashes;
+mod files;
 pub(crate) mod history;
 pub(crate) mod migrations;
+mod removal;
 pub(crate) mod requests;
 pub(crate) mod rollback;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::level::Feature;
 use skep_proto::rollout::{OutcomeState, Request, RequestKind};
 use skep_proto::service::Service;
+use skep_proto::spec::FailureAction;
 use skep_proto::time::ClusterTime;
 
 use crate::decision::{Decisions, Observations};
 use crate::plan::{self, SessionState};
-use crate::state::stacks::{Phase, Release, StackRecord};
+use crate::routes;
+use crate::state::stacks::{Member, Phase, Release, StackRecord, Version};
 use crate::state::{Change, Entry, LogEntry, Operation, State};
 
 /// A client that is silent for this long has lost its turn. It tries as long to find a leader.
@@ -28,6 +35,8 @@ const IDLE_LEASE: Duration = Duration::from_secs(600);
 /// How long the nodes get to tell a new leader what happened during the election.
 const REPORT_WAIT: Duration = Duration::from_secs(5);
 
+/// Proxies report without a change of the state.
+const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the next release waits for a rollout that has no client, if that is atomic or a rollback.
 const UNATTENDED_WAIT: Duration = Duration::from_secs(300);
 
@@ -48,6 +57,8 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
 enum Verdict {
     Pending,
     Succeeded,
+    /// Only an optional dependency has failed, so the other services stay.
+    Incomplete(String),
     Failed(String),
 }
 
@@ -71,6 +82,13 @@ impl Pass<'_> {
         let Some(active) = releases.iter().find(|release| release.is_active()) else {
             return self.start(next?);
         };
+        if active.is_removal() {
+            return self.remove_stack(active);
+        }
+        if active.phase != Phase::Applying && next.is_some_and(|next| next.is_removal()) {
+            // Not even a migration is waited for, since its service goes too.
+            return Some(self.close(Release::clone(active), Phase::Superseded, Vec::new()));
+        }
         if let Some(entry) = self.note_crash(active) {
             return Some(entry);
         }
@@ -103,7 +121,7 @@ impl Pass<'_> {
         self.has_come(since.after(lease))
     }
 
-    fn start(&self, queued: &Release) -> Option<LogEntry> {
+    fn start(&mut self, queued: &Release) -> Option<LogEntry> {
         if migrations::running(self.state, queued).is_some() {
             return None;
         }
@@ -115,14 +133,48 @@ impl Pass<'_> {
         };
 
         let earlier = history::of(self.state, &release.spec.stack);
-        let baseline =
-            (earlier.is_empty() && !release.before.is_empty()).then(|| history::baseline(&release));
+        let needs_baseline =
+            earlier.is_empty() && !release.before.is_empty() && !release.is_removal();
+        let baseline = needs_baseline.then(|| history::baseline(&release));
+        if release.spec.atomic && !(needs_baseline || self.has_fallback(&release, &earlier)) {
+            // A rollback would only remove the services, and with them the logs that say why they fail.
+            release.spec.atomic = false;
+            release.spec.deadline = None;
+        }
+        if release.spec.atomic && self.state.has(Feature::Releases) {
+            release.files_before = files::revisions(self.state, &release.spec.stack);
+        }
+
         let last = baseline.as_ref().or(earlier.last().copied());
         release.number = last.map_or(0, |last| last.number).saturating_add(1);
 
         let mut entry = entry(release, Vec::new());
         entry.operations.extend(baseline.map(put));
         Some(entry)
+    }
+
+    /// Whether the stack has worked before this release: an earlier one has succeeded, or all its services run.
+    fn has_fallback(&mut self, release: &Release, earlier: &[&Release]) -> bool {
+        let is_present = |(name, version): (&String, &Version)| {
+            release
+                .before
+                .get(name)
+                .is_some_and(|now| now.id == version.id)
+        };
+        let has_succeeded = earlier
+            .iter()
+            .any(|other| other.phase == Phase::Succeeded && other.services.iter().any(is_present));
+
+        let state = self.state;
+        let mut services = state.stack_services(&release.spec.stack);
+        has_succeeded
+            || !release.before.is_empty()
+                && services.all(|service| {
+                    matches!(
+                        self.judge_service(service, Request::NEWEST),
+                        Verdict::Succeeded
+                    )
+                })
     }
 
     /// Fails a release whose new task has crashed. A client that is still making changes keeps its turn until it has seen that.
@@ -151,15 +203,18 @@ impl Pass<'_> {
         let has_expired = self.is_silent(release, LEASE)
             && (is_awaited
                 || history::has_changed(self.state, release)
+                || files::have_changed(self.state, release)
                 || self.is_silent(release, IDLE_LEASE));
         has_expired.then(|| entry(requests::finished(self.state, release, ""), Vec::new()))
     }
 
     fn verify(&mut self, release: &Release, gives_way: bool) -> Option<LogEntry> {
         let verdict = self.judge(release);
-        let is_failed = matches!(verdict, Verdict::Failed(_));
+        let is_failed = matches!(verdict, Verdict::Failed(_) | Verdict::Incomplete(_));
+        let has_changed = history::has_changed(self.state, release)
+            || is_failed && files::have_changed(self.state, release);
         let may_be_recorded = release.spec.prune || history::follows_failure(self.state, release);
-        if (is_failed || !may_be_recorded) && !history::has_changed(self.state, release) {
+        if (is_failed || !may_be_recorded) && !has_changed {
             return Some(self.close(release.clone(), Phase::Unchanged, Vec::new()));
         }
         if matches!(verdict, Verdict::Pending) && !gives_way {
@@ -179,7 +234,7 @@ impl Pass<'_> {
         Some(match verdict {
             Verdict::Pending => self.close(release, Phase::Superseded, Vec::new()),
             Verdict::Succeeded => self.succeed(release),
-            Verdict::Failed(error) if release.spec.atomic => {
+            Verdict::Failed(error) if release.spec.atomic && !self.is_left_to_user(&release) => {
                 let phase = Phase::RollingBack;
                 entry(
                     Release {
@@ -190,7 +245,7 @@ impl Pass<'_> {
                     Vec::new(),
                 )
             }
-            Verdict::Failed(error) => {
+            Verdict::Failed(error) | Verdict::Incomplete(error) => {
                 self.close(Release { error, ..release }, Phase::Failed, Vec::new())
             }
         })
@@ -215,40 +270,109 @@ impl Pass<'_> {
         self.close(release, Phase::Succeeded, removals)
     }
 
+    /// Whether the release has failed in an update that its user has paused, or has told to pause or to continue.
+    fn is_left_to_user(&mut self, release: &Release) -> bool {
+        let state = self.state;
+        let mut members = release
+            .spec
+            .members
+            .iter()
+            .filter(|member| !member.is_migration && !member.is_optional);
+        members.any(|member| {
+            let service = history::service(state, release, &member.name);
+            let Some((service, before)) = service.zip(release.before.get(&member.name)) else {
+                return false;
+            };
+            let own = service
+                .update
+                .as_ref()
+                .filter(|update| update.to > before.revision && !update.state.rolls_back());
+
+            own.is_some_and(|update| match update.config.failure_action {
+                FailureAction::Auto | FailureAction::Rollback => {
+                    update.state.paused() && update.failed.is_empty()
+                }
+                FailureAction::Pause | FailureAction::Continue => {
+                    match self.judge_service(service, Request::NEWEST) {
+                        Verdict::Succeeded => false,
+                        Verdict::Pending => !update.failed.is_empty(),
+                        Verdict::Failed(_) | Verdict::Incomplete(_) => true,
+                    }
+                }
+            })
+        })
+    }
+
     fn judge(&mut self, release: &Release) -> Verdict {
         if !release.error.is_empty() {
             return Verdict::Failed(release.error.clone());
         }
-        let mut pending = None;
-        for member in &release.spec.members {
-            let name = &member.name;
-            let requested = release.services.get(name);
-            let Some((version, service)) =
-                requested.zip(history::service(self.state, release, name))
-            else {
-                return Verdict::Failed(format!("{name}: the service was removed"));
-            };
-            let kind = match release.before.get(name) {
-                Some(before) if before.revision == version.revision => RequestKind::Repeat,
-                _ => RequestKind::Change,
-            };
-            match self.judge_service(service, Request::new(version.revision, kind)) {
-                Verdict::Pending => pending = Some(name),
-                Verdict::Succeeded if release.spec.atomic && !self.is_informed(service) => {
-                    pending = Some(name)
-                }
 
+        let mut is_pending = false;
+        let mut verdict = Verdict::Succeeded;
+        for member in &release.spec.members {
+            match self.judge_member(release, member) {
                 Verdict::Succeeded => {}
-                failed @ Verdict::Failed(_) => return failed,
+                Verdict::Pending => is_pending = true,
+                Verdict::Failed(_) if member.is_optional && member.is_migration => {}
+                Verdict::Failed(error) if member.is_optional => {
+                    verdict = Verdict::Incomplete(error)
+                }
+                failed => return failed,
             }
         }
+        if is_pending {
+            Verdict::Pending
+        } else {
+            verdict
+        }
+    }
 
-        match pending {
-            None => Verdict::Succeeded,
-            Some(name) if release.spec.deadline.is_some_and(|at| self.has_come(at)) => {
+    fn judge_member(&mut self, release: &Release, member: &Member) -> Verdict {
+        let name = &member.name;
+        let requested = release.services.get(name);
+        let Some((version, service)) = requested.zip(history::service(self.state, release, name))
+        else {
+            return Verdict::Failed(format!("{name}: the service was removed"));
+        };
+        let kind = match release.before.get(name) {
+            Some(before) if before.revision == version.revision => RequestKind::Repeat,
+            _ => RequestKind::Change,
+        };
+
+        let verdict = match self.judge_service(service, Request::new(version.revision, kind)) {
+            Verdict::Succeeded if release.spec.atomic && !self.is_informed(service) => {
+                Verdict::Pending
+            }
+            Verdict::Succeeded if release.spec.atomic && kind == RequestKind::Change => {
+                self.judge_routes(service)
+            }
+            verdict => verdict,
+        };
+        match verdict {
+            Verdict::Pending if release.spec.deadline.is_some_and(|at| self.has_come(at)) => {
                 Verdict::Failed(format!("{name}: it was not ready within --timeout"))
             }
-            Some(_) => Verdict::Pending,
+            verdict => verdict,
+        }
+    }
+
+    fn judge_routes(&mut self, service: &Service) -> Verdict {
+        let observed = self.observed;
+        match routes::readiness(
+            self.state,
+            service,
+            &observed.proxies,
+            (observed.now, observed.wall),
+        ) {
+            None => Verdict::Succeeded,
+            Some(outcome) if outcome.state.is_final() => {
+                Verdict::Failed(format!("{}: {}", service.spec.name, outcome.reason))
+            }
+            Some(_) => {
+                self.decisions.wake(observed.now.after(ROUTE_POLL_INTERVAL));
+                Verdict::Pending
+            }
         }
     }
 
@@ -330,6 +454,7 @@ impl Pass<'_> {
         release.phase = phase;
         release.renewed = self.observed.now;
         release.before.clear();
+        release.files_before.clear();
         if phase == Phase::Unchanged {
             release.number = 0;
         }

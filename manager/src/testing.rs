@@ -53,6 +53,7 @@ pub fn report_task(report: &mut ProxyReport, task: TaskId, ports: Ports, pending
         reset: 0,
         unanswered: 0,
         pending,
+        responses: Default::default(),
     };
     report.tasks.insert(task, details);
 }

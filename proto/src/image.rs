@@ -129,6 +129,11 @@ const DEFAULTS: [&str; 4] = [
     "index.docker.io/",
 ];
 
+/// The second name that a deploy gives the image which it builds for the service with this key in its file.
+pub fn built_name(stack: &str, service: &str) -> String {
+    format!("localhost/{stack}/built:{service}")
+}
+
 /// The familiar form of a name, with a tag: `docker.io/library/nginx` is `nginx:latest`.
 pub fn familiar(name: &str) -> String {
     let without_digest = name.split_once('@').map_or(name, |(name, _)| name);

@@ -140,27 +140,53 @@ impl Service {
         earlier.find(|it| !self.is_abandoned(it))
     }
 
-    /// The revision that a rollback returns to unless it names one. `None` if there is none, or if the service has
-    /// returned to the last version that ran already.
+    /// The last revision that ran with another spec, which Docker's rollback returns to. `None` if there is none, or if the
+    /// service has returned to the last version that ran already.
     pub fn rollback_target(&self) -> Option<&Revision> {
-        let forward = self.unfinished().filter(|it| !it.state.rolls_back());
+        self.last_other(|spec| *spec == *self.spec, ServiceSpec::same_tasks)
+    }
+
+    /// Like [`Self::rollback_target`], but revisions that have changed only settings do not count.
+    pub fn previous_version(&self) -> Option<&Revision> {
+        self.last_other(
+            |spec| spec.same_version(&self.spec),
+            ServiceSpec::same_version,
+        )
+    }
+
+    /// The newest earlier revision that has run, skipping those that `is_current` accepts. `None` if only abandoned ones lie
+    /// between it and the current revision, and it `is_same` as that.
+    pub fn last_other(
+        &self,
+        is_current: impl Fn(&ServiceSpec) -> bool,
+        is_same: impl Fn(&ServiceSpec, &ServiceSpec) -> bool,
+    ) -> Option<&Revision> {
+        let forward = self
+            .unfinished()
+            .filter(|update| !update.state.rolls_back());
         if let Some(base) = forward.and_then(|update| self.kept(update.from)) {
             return Some(base);
         }
+
         let mut earlier = self.history.iter().rev();
-        let previous = earlier.find(|it| it.number < self.revision && it.spec != self.spec)?;
+        let previous = earlier
+            .find(|revision| revision.number < self.revision && !is_current(&revision.spec))?;
         if !self.is_abandoned(previous) {
             return Some(previous);
         }
-        let working = earlier.find(|it| !self.is_abandoned(it))?;
-        (!working.spec.same_tasks(&self.spec)).then_some(working)
+        let working = earlier.find(|revision| !self.is_abandoned(revision))?;
+        (!is_same(&working.spec, &self.spec)).then_some(working)
     }
 
     /// The revisions that trimming the history has to keep: the one in force, those of an unfinished update, and those
     /// that a rollback returns to.
     pub fn needed_revisions(&self) -> BTreeSet<u64> {
         let update = self.unfinished().into_iter();
-        let targets = [self.rollback_target(), self.last_working()];
+        let targets = [
+            self.rollback_target(),
+            self.previous_version(),
+            self.last_working(),
+        ];
         let targets = targets.into_iter().flatten().map(|it| it.number);
         update
             .flat_map(|update| [update.from, update.to])

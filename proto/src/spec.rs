@@ -32,6 +32,8 @@ pub use update::{FailureAction, UpdateConfig, UpdateOrder};
 
 /// The label that holds the name of an object's stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
+/// The label that records the image of a stack's service as written in its file.
+pub const STACK_IMAGE_LABEL: &str = "com.docker.stack.image";
 /// The label of a service whose platform was chosen by its user, and so is not taken from its image.
 pub const PLATFORM_LABEL: &str = "skep.stack.platform";
 
@@ -99,6 +101,11 @@ impl ServiceSpec {
     /// Whether going from this spec to `other` replaces no task.
     pub fn same_tasks(&self, other: &Self) -> bool {
         self.task == other.task && self.same_ports(other)
+    }
+
+    /// Whether both have the same version: what tasks run. The rest of a spec is settings, which a rollback leaves.
+    pub fn same_version(&self, other: &Self) -> bool {
+        self.task == other.task && self.ports == other.ports
     }
 
     /// Whether the tasks of both are reached from outside in the same way. A route puts them on the ingress network.

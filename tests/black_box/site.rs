@@ -132,7 +132,7 @@ impl Site {
         ));
         create(&format!(
             "--name web --replicas 3 --publish {WEB_PORT}:80 --route http://{HOST},port=80 --env VERSION=1 \
-             --env NODE={{{{.Node.Hostname}}}} --update-order {order} --update-failure-action rollback \
+             --env NODE={{{{.Node.Hostname}}}} --update-order {order} \
              {HEALTH_FLAGS} --health-cmd 'busybox wget -qO- http://127.0.0.1/health' {APP}"
         ));
         for service in ["db", "cache", "agent", "web"] {
@@ -158,7 +158,7 @@ impl Site {
         );
         fs::write(directory.join("stack.env"), variables).unwrap();
         format!(
-            "stack deploy --atomic -c {0}/stack.yaml --env-file {0}/stack.env shop",
+            "stack deploy -c {0}/stack.yaml --env-file {0}/stack.env shop",
             directory.display()
         )
     }

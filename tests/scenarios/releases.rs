@@ -199,7 +199,10 @@ async fn holds_records_of_level_8(manager: &Manager) {
 async fn holds_records_of_level_9(manager: &Manager) {
     let mut stacks = StacksClient::new(manager.user_service());
     let stack = "shop".to_owned();
-    let listed = stacks.list_releases(wire::ListReleasesRequest { stack });
+    let listed = stacks.list_releases(wire::ListReleasesRequest {
+        stack,
+        plan_rollback_to: None,
+    });
     let releases = listed.await.expect("the releases").into_inner().releases;
     let releases = releases
         .iter()

@@ -138,7 +138,7 @@ async fn an_update_is_paused_resumed_and_rolled_back() {
         state(&mut user).await == Some(UpdateState::RollbackCompleted)
     })
     .await;
-    assert_eq!(read(&mut user).await.spec, old.spec);
+    assert_eq!(read(&mut user).await.spec.task, old.spec.task);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -13,7 +13,7 @@ use skep_proto::network::NetworkSpec;
 use skep_proto::node::{Availability, Node};
 use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, PublishMode, ServiceSpec, TaskSpec};
+use skep_proto::spec::{FailureAction, Mode, PublishMode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -336,6 +336,8 @@ pub(crate) fn running(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpe
     let mut bench = Bench::new((1..=nodes).map(builders::up_node).collect());
     bench.network();
     let mut spec = builders::service_spec("web", replicas, builders::task_spec());
+    // A paused update keeps the tasks that the tests look at.
+    spec.update.failure_action = FailureAction::Pause;
     how(&mut spec);
     bench.put(Change::PutService(
         builders::service(WEB.bits(), spec).into(),

@@ -163,7 +163,12 @@ fn an_update_waits_for_an_available_node_and_for_its_last_delay() {
 fn a_task_that_exits_fails_the_update() {
     for (state, error, code, expected) in [
         (TaskState::Rejected, "no image", None, "rejected: no image"),
-        (TaskState::Complete, "", Some(0), "ended with exit code 0"),
+        (
+            TaskState::Complete,
+            "",
+            Some(0),
+            "or --restart-condition none",
+        ),
         (
             TaskState::Failed,
             "unhealthy",

@@ -132,8 +132,10 @@ impl Bench {
     }
 }
 
+/// A paused update keeps the tasks that the tests look at.
 pub(super) fn config() -> UpdateConfig {
     UpdateConfig {
+        failure_action: FailureAction::Pause,
         monitor: Duration::from_secs(5),
         ..UpdateConfig::default()
     }

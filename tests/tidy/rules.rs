@@ -404,7 +404,7 @@ fn worker_imports_go_down(path: &str, text: &str) -> Vec<String> {
 
 /// The modules of `manager/src`, from the lowest layer to the highest. Each imports only itself and lower layers, so no
 /// feature imports another.
-const MANAGER_LAYERS: [&[&str]; 15] = [
+const MANAGER_LAYERS: [&[&str]; 16] = [
     &[
         "actor",
         "builders",
@@ -430,9 +430,9 @@ const MANAGER_LAYERS: [&[&str]; 15] = [
         "routes",
         "runs",
         "scaling",
-        "stacks",
         "volumes",
     ],
+    &["stacks"],
     &["leader"],
     &["dispatch"],
     &["api"],

@@ -162,6 +162,8 @@ pub async fn remove(call: Call, kind: FileKind) -> Reply {
     let (file, entry) = get(&call.backend, kind, &call.name).await?;
     let remove = || {
         let request = wire::RemoveFileRequest {
+            // Docker has no flag for it.
+            force: true,
             kind: wire_kind(kind),
             reference: file.id.to_string(),
             ..Default::default()

@@ -9,4 +9,3 @@ services:
       update_config:
         parallelism: 1
         order: start-first
-        failure_action: rollback

@@ -23,6 +23,6 @@ pub use deploy::{compare, deploy, image_changes};
 pub use options::{DeployOptions, ReleaseOptions};
 pub use origin::{ImageOptions, LoginLookup, ResolveImage};
 pub use remove::remove;
-pub use rollback::roll_back;
+pub use rollback::{plan_rollback, roll_back};
 pub use session::{DeployAction, Observer, ServiceSummary, Session};
-pub use turn::Turn;
+pub use turn::{Turn, history};

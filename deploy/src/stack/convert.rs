@@ -109,5 +109,6 @@ pub fn convert(
         configs,
         services,
         warnings: warnings.take(),
+        blanks: project.blanks.clone(),
     })
 }

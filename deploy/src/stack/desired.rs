@@ -7,6 +7,7 @@ use skep_proto::route::Route;
 pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
+use super::blanks::Blank;
 use super::location::SourceLocation;
 
 /// The desired state of a stack.
@@ -24,9 +25,22 @@ pub struct DesiredStack {
     pub services: Vec<DesiredService>,
     /// Warnings about values that are ignored, or that Docker reads differently.
     pub warnings: Vec<String>,
+    /// The values that lack an unset variable.
+    pub(super) blanks: Vec<Blank>,
 }
 
 impl DesiredStack {
+    /// Returns the names of the services that others depend on, and that none requires.
+    pub(super) fn optional_services(&self) -> BTreeSet<String> {
+        let dependencies = self.services.iter().flat_map(|service| &service.after);
+        let mut names =
+            BTreeSet::from_iter(dependencies.clone().map(|needed| needed.service.clone()));
+        for needed in dependencies.filter(|needed| needed.is_required) {
+            names.remove(&needed.service);
+        }
+        names
+    }
+
     /// Returns the names of the services that others wait for to complete.
     pub(super) fn migrations(&self) -> BTreeSet<String> {
         let dependencies = self.services.iter().flat_map(|service| &service.after);
@@ -106,6 +120,8 @@ pub struct Dependency {
     pub service: String,
     /// The condition to wait for.
     pub condition: Condition,
+    /// Otherwise the dependent is deployed even if this service fails.
+    pub is_required: bool,
 }
 
 /// When a dependency counts as ready.

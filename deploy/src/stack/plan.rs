@@ -13,8 +13,10 @@ use skep_proto::network::{Network, NetworkSpec, Predefined};
 use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
 use skep_proto::time::WallTime;
 
+use super::blanks;
 use super::desired::{
-    Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE, route_secrets,
+    Condition, Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
+    route_secrets,
 };
 use super::location::ComposeError;
 
@@ -118,7 +120,7 @@ pub struct Plan {
     known_files: BTreeMap<(FileKind, String), FileId>,
     /// The services that run once, by name.
     pub(super) migrations: BTreeSet<String>,
-    /// Those of them whose last run has failed.
+    /// Those of them that run again, although their tasks would not change.
     reruns: BTreeSet<String>,
 }
 
@@ -196,6 +198,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             .find(|there| there.spec.name == service.spec.name);
         if let Some(there) = there {
             belongs(desired, service, there)?;
+            blanks::check_service(&desired.blanks, &there.spec, &service.spec)?;
         }
         let same = there.is_some_and(|there| {
             plan.bind(service, Some(there))
@@ -216,6 +219,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             && !named.contains(there.spec.name.as_str())
     });
     plan.left_over = ours.cloned().collect();
+    plan.rerun_awaited(&BTreeSet::new());
     Ok(plan)
 }
 
@@ -227,7 +231,7 @@ impl Plan {
         there.map(|there| there.id).collect()
     }
 
-    /// Returns the services that get new secret or config content at their own step rather than all at once: those
+    /// Returns the services that a rotation need not check, because their own update does: those
     /// whose spec changes, and those with dependencies. An unchanged service with a canary is excluded, so that the new
     /// content is rejected before any service has it.
     pub fn in_turn(&self) -> Vec<ServiceId> {
@@ -428,11 +432,43 @@ impl Plan {
         once
     }
 
-    /// Plans another run of a migration.
+    /// Plans another run of a migration, unless it gets new tasks anyway.
     pub(super) fn rerun(&mut self, name: &str) {
-        self.reruns.insert(name.to_owned());
-        for step in &mut self.services {
-            step.same &= step.wanted.spec.name != name;
+        let keeps_tasks = |step: &Step| {
+            let present = step
+                .present
+                .as_ref()
+                .filter(|_| step.wanted.spec.name == name);
+            present.is_some_and(|there| {
+                self.bind(&step.wanted, Some(there))
+                    .is_some_and(|spec| spec.same_tasks(&there.spec))
+            })
+        };
+        if let Some(index) = self.services.iter().position(keeps_tasks)
+            && self.migrations.contains(name)
+        {
+            self.services[index].same = false;
+            self.reruns.insert(name.to_owned());
+        }
+    }
+
+    /// Plans a run of each migration that a changing service waits for. Those in `refreshed` match their files, but get
+    /// another image or content.
+    pub(super) fn rerun_awaited(&mut self, refreshed: &BTreeSet<String>) {
+        // From the last service on, because a migration may wait for another.
+        for index in (0..self.services.len()).rev() {
+            let step = &self.services[index];
+            if step.same && !refreshed.contains(&step.wanted.spec.name) {
+                continue;
+            }
+            let awaited = step
+                .wanted
+                .after
+                .iter()
+                .filter(|needed| needed.condition == Condition::Completed);
+            for name in Vec::from_iter(awaited.map(|needed| needed.service.clone())) {
+                self.rerun(&name);
+            }
         }
     }
 

@@ -386,3 +386,43 @@ fn a_migration_runs_once_but_not_again_because_of_an_upgrade() {
             .runs_once()
     );
 }
+
+#[test]
+fn an_unset_variable_blanks_no_value_that_a_service_has() {
+    let file = |value: &str| {
+        format!("services:\n  a: {{image: x, environment: ['URL=db://me:{value}@db']}}\n")
+    };
+    let present = deployed(&file("sesame"));
+
+    let desired = Fixture::new(&file("${PASSWORD}")).wanted().unwrap();
+    let refusal = plan(&desired, &present).err().unwrap().to_string();
+    assert!(
+        refusal.contains("variable PASSWORD is not set") && !refusal.contains("sesame"),
+        "{refusal}"
+    );
+
+    assert!(plan(&desired, &deployed(&file("${PASSWORD}"))).is_ok());
+    assert_eq!(
+        changed(&planned(&file("${PASSWORD:-}"), &present)),
+        [("shop_a", true)]
+    );
+}
+
+#[test]
+fn a_migration_runs_when_a_service_that_waits_for_it_changes() {
+    let file = "services:
+  migrate: {image: x}
+  web: {image: 'y:1', depends_on: {migrate: {condition: service_completed_successfully}}}
+  other: {image: 'z:1'}
+";
+    let present = deployed(file);
+
+    assert_eq!(
+        changed(&planned(&file.replace("z:1", "z:2"), &present)),
+        [("shop_other", true)]
+    );
+    assert_eq!(
+        changed(&planned(&file.replace("y:1", "y:2"), &present)),
+        [("shop_migrate", true), ("shop_web", true)]
+    );
+}

@@ -29,6 +29,7 @@ use crate::actor;
 use crate::plan::{Author, revised};
 use crate::raft_store::wall_time;
 use crate::rpc::errors;
+use crate::stacks::rollback;
 use crate::state::{Answer, Change, Entry, State, pins, uses};
 
 /// Maximum number of attempts for a change that conflicts with another.
@@ -46,6 +47,8 @@ pub(super) struct RotateOptions {
     pub(super) run: RunMode,
     /// Services that the caller updates next to match the new content.
     pub(super) changing: Vec<ServiceId>,
+    /// The caller has more contents to store before any service is updated.
+    pub(super) only_stores: bool,
 }
 
 impl RotateOptions {
@@ -87,12 +90,13 @@ impl Control {
         })
     }
 
-    /// Removes a secret or config that no service uses.
+    /// Removes a secret or config that no service uses. Without `force`, no rollback may need it either.
     pub(super) async fn remove_stored(
         &self,
         request: RequestId,
         kind: FileKind,
         reference: &str,
+        force: bool,
     ) -> Result<FileId, Status> {
         let state = self.read().await?;
         if let Some(id) = answered(&state, request)? {
@@ -108,6 +112,17 @@ impl Control {
                 file.spec.name
             )));
         }
+        // One that is in use gets the refusal of `apply`.
+        if !force
+            && state.users_of_file(file.id).next().is_none()
+            && let Some(service) = rollback::needs_file(&state, file.id)
+        {
+            return Err(Status::failed_precondition(format!(
+                "a rollback of service \"{service}\" would need {kind} \"{}\"; remove it after the next update, or with --force",
+                file.spec.name
+            )));
+        }
+
         let change = Change::DeleteFile {
             file: file.id,
             version: file.version,
@@ -170,7 +185,11 @@ impl Control {
                     other => other?,
                 };
             }
-            let rolled = self.roll_out(file.id, &request).await?;
+            let rolled = if request.only_stores {
+                0
+            } else {
+                self.roll_out(file.id, &request).await?
+            };
             let now = self.store.stale();
             let file = now.file(file.id).cloned().unwrap_or(file);
             return Ok(RotateOutcome {
@@ -192,7 +211,7 @@ impl Control {
             for tried in 1..=MAX_ATTEMPTS {
                 let state = self.read().await?.at(self.store.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
-                let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
+                let Some(new) = old.and_then(|old| repinned(&state, old, id, request)) else {
                     break;
                 };
                 let entry = Entry {
@@ -386,6 +405,8 @@ fn rolled<'a>(
         })
         .filter(move |it| !pre_update::is_idle_job(state, it))
         .filter(|service| skep_proto::run::service_of(&service.spec).is_none())
+        // Only a release runs a migration, which then gets the newest contents.
+        .filter(move |service| !state.is_migration(service))
         .filter(move |it| !changes_next(state, it, &request.changing))
 }
 
@@ -441,10 +462,26 @@ pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<Fi
 }
 
 /// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.
-fn repinned(state: &State, old: &Service, id: FileId) -> Option<Service> {
+fn repinned(state: &State, old: &Service, id: FileId, request: &RotateOptions) -> Option<Service> {
     let file = state.file(id)?;
     let mut spec = ServiceSpec::clone(&old.spec);
     let behind = take_newest(state, &mut spec, Some(id));
+
+    // The contents of one deploy belong together, such as a certificate and its key.
+    let stack = request
+        .labels
+        .as_ref()
+        .and_then(|labels| labels.get(STACK_LABEL));
+    for other in uses(&old.spec.task).filter_map(|(used, _)| state.file(used)) {
+        let is_deployed = other
+            .revisions
+            .last()
+            .is_some_and(|newest| newest.keeps_previous);
+        if is_deployed && stack.is_some() && other.spec.labels.get(STACK_LABEL) == stack {
+            take_newest(state, &mut spec, Some(other.id));
+        }
+    }
+
     let author = Author {
         by: actor::current_actor(),
         why: format!("{} \"{}\" was rotated", id.kind(), file.spec.name),

@@ -77,7 +77,7 @@ impl Control {
         let kind = kind(message.kind)?;
         let request = known(wire::request_id(&message.request))?;
         let id = self
-            .remove_stored(request, kind, &message.reference)
+            .remove_stored(request, kind, &message.reference, message.force)
             .await?;
         Ok(wire::RemoveFileAnswer {
             id: Some(id.into()),
@@ -104,6 +104,7 @@ impl Control {
             },
             labels: message.labels.map(|it| BTreeMap::from_iter(it.labels)),
             changing: known(changing.collect())?,
+            only_stores: message.only_store,
         };
         let rotated = self.rotate(request).await?;
         Ok(wire::RotateFileAnswer {

@@ -15,13 +15,13 @@ use tonic::{Code, Status};
 
 use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
-use super::services::{answered, validate_spec};
+use super::services::{answered, fit_to_level, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
 use crate::access::Access;
 use crate::plan::affinity::check_consistent;
 use crate::plan::{
-    Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed_in, revised,
-    rolled_back, stop_failed_tasks, volumes, with_canary,
+    Author, CanaryError, aborted, no_suitable_node, paused, promoted, resumed_in, reverted,
+    revised, rolled_back, stop_failed_tasks, version, volumes, with_canary,
 };
 use crate::state::{Answer, Change, State};
 
@@ -148,6 +148,7 @@ impl Control {
                 same_kind(old, &spec)?;
                 let mut spec = spec.clone();
                 spec.keep_autoscaled_count(Some(&old.spec));
+                fit_to_level(state, &mut spec);
                 files::pin(state, &mut spec, Some(&old.spec))?;
                 if how.newest_files {
                     files::take_newest(state, &mut spec, None);
@@ -222,7 +223,7 @@ impl Control {
         Ok((how.job.is_none() && !registry).then_some(state))
     }
 
-    /// Gives a service the spec of an earlier revision, by default the last one that ran.
+    /// Gives a service the version of an earlier revision, by default the last one that ran. Docker's clients get its whole spec.
     pub(super) async fn roll_back(
         &self,
         request: ChangeRequest,
@@ -234,9 +235,17 @@ impl Control {
             CommandEffect::Revision,
             None,
             |state, old, author| {
-                let to = to.or_else(|| noop_revisions::rollback_target(old));
-                let new = rolled_back(state, old, to, author)
-                    .map_err(|error| Status::failed_precondition(error.to_string()))?;
+                let new = if always_revises {
+                    reverted(
+                        state,
+                        old,
+                        to.or_else(|| noop_revisions::rollback_target(old)),
+                        author,
+                    )
+                } else {
+                    rolled_back(state, old, to, author)
+                };
+                let new = new.map_err(|error| Status::failed_precondition(error.to_string()))?;
                 super::services::check_rollback(state, &new.spec, &old.spec)?;
                 Ok((always_revises || new.spec != old.spec).then(|| new.into()))
             },
@@ -302,11 +311,7 @@ impl Control {
             };
             let state = state.at(self.store.now());
             let mut known = answered(&state, request.request)?;
-            let found = match known {
-                Some(id) => state.service(id).cloned(),
-                None => None,
-            };
-            if let Some(service) = found {
+            if let Some(service) = known.and_then(|id| state.service(id).cloned()) {
                 // The service may have a later revision by now, for example from a rollback.
                 let made = request
                     .revision
@@ -330,7 +335,8 @@ impl Control {
             volumes::check_update(&state, &old, &made.service)
                 .map_err(Status::failed_precondition)?;
             let revision = made.service.revision;
-            let warnings = warnings::of_change(&state, &old, &made.service);
+            let mut warnings = warnings::of_change(&state, &old, &made.service);
+            warnings.extend(version::taken_back(&state, &old.spec, &made.service.spec));
             let changed = |service| ChangeOutcome {
                 warnings,
                 ..ChangeOutcome::of(service, revision)

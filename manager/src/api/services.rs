@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
-use skep_proto::spec::{PortSpec, Protocol, ServiceSpec};
+use skep_proto::spec::{FailureAction, PortSpec, Protocol, ServiceSpec};
 use skep_proto::wire::{self, WireId};
 use skep_proto::{option, validate};
 use tonic::Status;
@@ -37,6 +38,7 @@ impl Control {
         Access::current(&state)?.check_spec(&spec, None)?;
         files::pin(&state, &mut spec, None)?;
         spec.keep_autoscaled_count(None);
+        fit_to_level(&state, &mut spec);
         checked(&state, &spec)?;
         let resolution = self.resolve_image(&state, &mut spec, &image).await?;
         let warning = resolution.warning();
@@ -91,6 +93,15 @@ fn removed(state: &State, id: ServiceId) -> wire::RemoveServiceAnswer {
         id: id.to_bytes(),
         job: job.map(|job| job.id.to_bytes()).unwrap_or_default(),
         job_name: job.map(|job| job.spec.name.clone()).unwrap_or_default(),
+    }
+}
+
+/// The previous release cannot store that a user has chosen to pause. Until it is gone, the default pauses too.
+pub(super) fn fit_to_level(state: &State, spec: &mut ServiceSpec) {
+    for config in [&mut spec.update, &mut spec.rollback] {
+        if config.failure_action == FailureAction::Pause && !state.has(Feature::Rollbacks) {
+            config.failure_action = FailureAction::Auto;
+        }
     }
 }
 

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
+use skep_proto::image::{built_name, familiar};
+use skep_proto::level::Feature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
 use skep_proto::validate;
 use skep_proto::wire::stacks_server::Stacks;
@@ -13,6 +15,7 @@ use super::rpc::request_id;
 use super::{Control, retry_on_conflict};
 use crate::access::Access;
 use crate::actor;
+use crate::plan::version;
 use crate::raft_store::wall_time;
 use crate::record::stacks::{read_member, write_phase};
 use crate::rpc::{errors, limits};
@@ -74,6 +77,14 @@ impl Stacks for Control {
         if let Some(number) = message.rollback_to {
             set_rollback(&state, &mut spec, number)?;
         }
+        if !state.has(Feature::Releases) {
+            spec.members
+                .iter_mut()
+                .for_each(|member| member.is_optional = false);
+        }
+        requests::check_size(&state, &spec)
+            .map_err(|error| Status::invalid_argument(format!("stack {}: {error}", spec.stack)))?;
+
         self.commit_with(
             id,
             Answer::Done,
@@ -101,7 +112,11 @@ impl Stacks for Control {
         drop(tokio::time::timeout(POLL_TIMEOUT, changed).await);
 
         let state = self.store.stale();
-        Ok(Response::new(show(&state, find(&state, &message)?)))
+        let release = find(&state, &message)?;
+        Ok(Response::new(wire::Release {
+            notes: rollback::notes(&state, release),
+            ..show(&state, release)
+        }))
     }
 
     async fn list_releases(
@@ -111,7 +126,14 @@ impl Stacks for Control {
         let stack = &request.get_ref().stack;
         let state = self.read_stack(stack).await?;
         let releases = history::of(&state, stack).into_iter();
+        let rollback_plan = request
+            .get_ref()
+            .plan_rollback_to
+            .map(|number| plan_rollback(&state, stack, number));
         Ok(Response::new(wire::ListReleasesResponse {
+            built: built_services(&state, stack),
+            outdated_migrations: migrations::outdated(&state, stack),
+            rollback_plan: rollback_plan.transpose()?,
             releases: releases.map(|release| show(&state, release)).collect(),
             is_busy: state
                 .releases(stack)
@@ -166,26 +188,61 @@ fn find<'a>(
     }
 }
 
-/// Turns a release into a rollback, if every service can return.
-fn set_rollback(state: &State, spec: &mut ReleaseSpec, number: u64) -> Result<(), Status> {
-    let stack = &spec.stack;
-    let refused = |obstacle| {
-        Status::failed_precondition(format!(
-            "cannot roll back stack {stack}: {obstacle}; deploy the earlier files, or choose a release from: skep stack \
-             history {stack}"
-        ))
-    };
+/// Returns the services whose image name stands for what a deploy of the stack has built.
+fn built_services(state: &State, stack: &str) -> Vec<String> {
+    let prefix = format!("{stack}_");
+    let digest = |name: &str| state.image(&familiar(name)).map(|image| image.digest);
+
+    let built = state.stack_services(stack).filter(|service| {
+        let spec = &service.spec;
+        let image = &spec.task.container.image.name;
+        let key = spec.name.strip_prefix(&prefix).unwrap_or(&spec.name);
+        let has_default_name = *image == familiar(&spec.name.to_lowercase());
+        digest(image)
+            .is_some_and(|own| has_default_name || digest(&built_name(stack, key)) == Some(own))
+    });
+    built.map(|service| service.spec.name.clone()).collect()
+}
+
+/// Returns what a rollback would do, if every service can return.
+fn plan_rollback(state: &State, stack: &str, number: u64) -> Result<wire::RollbackPlan, Status> {
+    let refused = |obstacle| refusal(stack, &obstacle);
     let target = rollback::target(state, stack, number).map_err(refused)?;
-    for (name, version) in target
-        .services
-        .iter()
-        .filter(|(_, version)| !version.runs_once)
-    {
-        let (service, revision) = rollback::find(state, target, name, version).map_err(refused)?;
-        Access::current(state)?.check_spec(&revision.spec, Some(service))?;
+
+    let mut plan = wire::RollbackPlan {
+        number: target.number,
+        ..Default::default()
+    };
+    for (service, revision) in rollback::changes(state, target).map_err(refused)? {
+        let spec = version::with_version(state, &service.spec, &revision.spec);
+        Access::current(state)?.check_spec(&spec, Some(service))?;
+        plan.revisions.insert(spec.name, revision.number);
     }
 
+    let mut release = target.clone();
+    release.spec.rollback_to = Some(target.number);
+    release.kept.clear();
+    plan.added
+        .extend(rollback::added_since(state, &release, &target.services).into_keys());
+    Ok(plan)
+}
+
+fn refusal(stack: &str, obstacle: &rollback::Obstacle) -> Status {
+    Status::failed_precondition(format!(
+        "cannot roll back stack {stack}: {obstacle}; deploy the earlier files, or choose a release from: skep stack \
+         history {stack}"
+    ))
+}
+
+/// Turns a release into a rollback, if every service can return.
+fn set_rollback(state: &State, spec: &mut ReleaseSpec, number: u64) -> Result<(), Status> {
+    let number = plan_rollback(state, &spec.stack, number)?.number;
+    let target = rollback::target(state, &spec.stack, number)
+        .map_err(|obstacle| refusal(&spec.stack, &obstacle))?;
+
     spec.rollback_to = Some(target.number);
+    spec.atomic = false;
+    spec.prune = false;
     spec.members.clone_from(&target.spec.members);
     spec.commit.clone_from(&target.spec.commit);
     Ok(())
@@ -211,6 +268,11 @@ fn show(state: &State, release: &Release) -> wire::Release {
         restored: release.restored.keys().cloned().collect(),
         removed: release.removed.clone(),
         kept: release.kept.clone(),
+        has_no_fallback: !spec.atomic,
+        services_left: release
+            .is_removal()
+            .then(|| state.stack_services(&spec.stack).count() as u64),
+        notes: Vec::new(),
     }
 }
 

@@ -21,7 +21,13 @@ impl NeededImages {
         needed.digests.extend(state.images().map(|it| it.digest));
         for service in state.services().filter(|it| it.removed.is_none()) {
             let before = service.unfinished().and_then(|it| service.kept(it.from));
-            let targets = service.rollback_target().into_iter().chain(before);
+            let targets = [
+                service.rollback_target(),
+                service.previous_version(),
+                before,
+            ]
+            .into_iter()
+            .flatten();
             // Any other revision pulls its image again, unless it must not, or no registry has it.
             let unpullable = service.history.iter().filter(|revision| {
                 let container = &revision.spec.task.container;

@@ -43,7 +43,7 @@ pub(crate) fn for_failover(state: &State) -> BTreeMap<Digest, Vec<ServiceId>> {
 pub(crate) fn cluster_only_rollbacks(state: &State) -> BTreeSet<Digest> {
     let named: BTreeSet<Digest> = state.images().map(|image| image.digest).collect();
     let services = state.services().filter(|service| service.removed.is_none());
-    let targets = services.filter_map(|service| service.rollback_target());
+    let targets = services.filter_map(|service| service.previous_version());
 
     let mut found = BTreeSet::new();
     for image in targets.map(|revision| &revision.spec.task.container.image) {

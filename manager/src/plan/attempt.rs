@@ -157,6 +157,17 @@ fn is_spent(state: &State, task: &Task) -> bool {
     task.desired == TaskState::Shutdown && started && runs_once(state, task)
 }
 
+/// Like [`end_of`] for a task that counts as failed. One that has exited with 0 may be work that is meant to run once.
+pub(super) fn end_with_advice(service: &Service, task: &Task) -> String {
+    let end = end_of(task);
+    if task.status.state != TaskState::Complete || !is_server(service, task) {
+        return end;
+    }
+    format!(
+        "{end}; if it is meant to run once, set restart: \"no\" in its stack file, or --restart-condition none"
+    )
+}
+
 /// How a task ended, to follow its name in a sentence.
 pub(crate) fn end_of(task: &Task) -> String {
     let status = &task.status;

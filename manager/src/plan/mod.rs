@@ -88,12 +88,13 @@ pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
 pub(crate) use summary::task_counts;
 pub use summary::{ServiceSummary, service_summary};
+pub(crate) use update::conversion::{interruption_risk, rollback_risk};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,
-    paused, promoted, resumed, revised, revoked, rolled_back, run_again, stop_failed_tasks, stuck,
-    waits_again, waits_for, with_canary,
+    paused, promoted, resumed, reverted, revised, revoked, rolled_back, run_again,
+    stop_failed_tasks, stuck, waits_again, waits_for, with_canary,
 };
-pub(crate) use update::{condition_after, resumed_in};
+pub(crate) use update::{condition_after, resumed_in, version};
 pub use voters::Voters;
 
 /// Maximum size of an entry in bytes. A pass is truncated there and another follows.

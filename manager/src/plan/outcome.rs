@@ -1,6 +1,7 @@
 //! The outcome of a rollout request: classifies each slot, then lets [`skep_proto::rollout::outcome`] decide. Pure.
 
 mod capacity;
+mod ports;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,6 +69,13 @@ pub(crate) fn confirmed_outcome(
         let state = OutcomeState::InProgress;
         outcome = Outcome { state, reason };
     }
+    if outcome.state == OutcomeState::Succeeded
+        && request.until == Until::Stays
+        && !survey.any_version
+        && let Some(wait) = ports::unserved(state, service)
+    {
+        outcome = wait.outcome(survey.reached(wait.deadline));
+    }
     match outcome.state {
         OutcomeState::Succeeded
             if request.until == Until::Stays
@@ -79,7 +87,6 @@ pub(crate) fn confirmed_outcome(
         // Clients print the reason of a success as a warning.
         OutcomeState::Succeeded => {
             let warnings = [
-                unready_ports,
                 unserved_requests,
                 silent_peers::final_warning,
                 isolated_proxy,
@@ -109,30 +116,6 @@ fn unserved_requests(state: &State, service: &Service) -> Option<String> {
     let name = &service.spec.name;
     state.has_unserved_requests(service).then(|| {
         format!("most requests to the new tasks of {name} had no response when its update ended; to find the cause: skep service logs {name}")
-    })
-}
-
-fn unready_ports(state: &State, service: &Service) -> Option<String> {
-    let mut are_closed = None;
-    for task in state
-        .tasks_of(service.id)
-        .filter(|task| state.serving(task) != Serving::No)
-    {
-        let condition = state.task_condition(task.id, &task.status);
-        if !(condition.has_closed_ports || condition.is_stuck || condition.has_stopped_accepting) {
-            return None;
-        }
-        *are_closed.get_or_insert(true) &= condition.has_closed_ports;
-    }
-
-    let name = &service.spec.name;
-    Some(match are_closed? {
-        true => {
-            format!("no task of {name} listens on a published port yet, so connections are refused")
-        }
-        false => {
-            format!("no task of {name} serves the connections that wait at its published ports")
-        }
     })
 }
 
@@ -408,7 +391,10 @@ impl Survey<'_> {
         };
         let (name, wait) = (name(service, task.slot), start_at.since(self.now));
         let last = attempt::previous(self.state, task);
-        let last = last.map_or_else(|| "failed".to_owned(), |it| attempt::end_of(it));
+        let last = last.map_or_else(
+            || "failed".to_owned(),
+            |last| attempt::end_with_advice(service, last),
+        );
         if failed >= u64::from(limit) {
             return Some(format!(
                 "the tasks of {name} end again and again, {failed} so far; the last {last}"

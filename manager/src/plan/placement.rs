@@ -530,6 +530,7 @@ mod tests {
         let (mut world, mut web) = (World::new(), spec("web", "works"));
         web.mode = Mode::Replicated { replicas: 3 };
         web.task.restart.delay = Duration::from_millis(100);
+        web.update.failure_action = skep_proto::spec::FailureAction::Pause;
         world.create(web);
         world.run(10);
         world.set_image("web", "crashes");

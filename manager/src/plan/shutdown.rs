@@ -13,6 +13,7 @@ use skep_proto::task::{Task, TaskState};
 use super::draft::Draft;
 use super::filter::{self, Unfit};
 use super::{node_loss, orchestrate, stateful};
+use crate::state::State;
 
 /// Stops the running tasks of `nodes`. Other tasks get no traffic, so their node stops them by itself.
 pub(super) fn stop_tasks(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
@@ -23,7 +24,9 @@ pub(super) fn stop_tasks(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
         }
         let tasks = draft.state.tasks_on(node);
         let running = tasks.filter(|it| it.status.state == TaskState::Running);
-        let wanted = running.filter(|it| it.desired <= TaskState::Running);
+        let wanted = running.filter(|task| {
+            task.desired <= TaskState::Running && !is_needed(&draft.state, task, node)
+        });
         for task in wanted.map(|it| it.id).collect::<Vec<TaskId>>() {
             if draft.full() {
                 return;
@@ -31,6 +34,20 @@ pub(super) fn stop_tasks(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
             orchestrate::end(draft, task);
         }
     }
+}
+
+/// Whether a task that depends on this one's service still runs on `node`, and may have writes to save. The node limits the wait.
+fn is_needed(state: &State, task: &Task, node: NodeId) -> bool {
+    let dependents = state
+        .service(task.service)
+        .map(|service| state.dependents(service));
+    let services = dependents
+        .into_iter()
+        .flatten()
+        .filter_map(|name| state.service_named(name));
+    services
+        .flat_map(|service| state.tasks_of(service.id))
+        .any(|other| other.node == Some(node) && other.status.state == TaskState::Running)
 }
 
 /// Returns the node for a task whose predecessor's machine shuts down, if its service waits for lost nodes. The error says

@@ -10,6 +10,7 @@ mod batch;
 mod canary;
 mod condition;
 mod conflicts;
+pub(super) mod conversion;
 mod failure;
 mod fallback;
 mod first_batch;
@@ -21,6 +22,7 @@ mod revise;
 mod revoked;
 mod rollback_target;
 mod start_order;
+pub(crate) mod version;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,8 +48,8 @@ pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again,
 pub(super) use prepare::{is_prepared_beside, reserves_nothing};
 pub(crate) use revise::resumed_in;
 pub use revise::{
-    Author, RollbackError, earlier, first_revision, paused, resumed, revised, rolled_back,
-    stop_failed_tasks,
+    Author, RollbackError, earlier, first_revision, paused, resumed, reverted, revised,
+    rolled_back, stop_failed_tasks,
 };
 pub use revoked::revoked;
 pub(super) use start_order::{

@@ -429,7 +429,9 @@ const OF_SERVICES: &[Case] = &[
         "update-paused",
         "skep service rollback app",
         |world| {
-            world.create(spec("app", "works"));
+            let mut app = spec("app", "works");
+            app.update.failure_action = skep_proto::spec::FailureAction::Pause;
+            world.create(app);
             world.run(10);
             world.set_image("app", "crashes");
         },

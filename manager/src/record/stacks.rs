@@ -1,7 +1,9 @@
 //! The stored form of releases and of the grants of stack tokens.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skep_proto::file::FileKind;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::{self, WireError, WireId};
 
@@ -58,6 +60,7 @@ fn write_release(release: &Release) -> stored::StackRelease {
         name: member.name,
         depends_on: member.depends_on,
         is_migration: member.is_migration,
+        is_optional: member.is_optional,
     });
     stored::StackRelease {
         stack: spec.stack,
@@ -78,6 +81,8 @@ fn write_release(release: &Release) -> stored::StackRelease {
         submitted: release.submitted,
         members: members.collect(),
         before: write_versions(&release.before),
+        secrets_before: write_files(release, FileKind::Secret),
+        configs_before: write_files(release, FileKind::Config),
         services: write_versions(&release.services),
         restored: release.restored.clone(),
         removed: release.removed.clone(),
@@ -108,6 +113,9 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
         renewed: ClusterTime::from_millis(record.renewed_ms),
         submitted: record.submitted,
         before: read_versions(record.before)?,
+        files_before: read_files(FileKind::Secret, record.secrets_before)
+            .chain(read_files(FileKind::Config, record.configs_before))
+            .collect(),
         services: read_versions(record.services)?,
         restored: record.restored,
         removed: record.removed,
@@ -121,7 +129,27 @@ pub(crate) fn read_member(member: wire::ReleaseMember) -> Member {
         name: member.name,
         depends_on: member.depends_on,
         is_migration: member.is_migration,
+        is_optional: member.is_optional,
     }
+}
+
+fn write_files(release: &Release, kind: FileKind) -> BTreeMap<String, u64> {
+    let of_kind = release
+        .files_before
+        .iter()
+        .filter(|((own, _), _)| *own == kind);
+    of_kind
+        .map(|((_, name), revision)| (name.clone(), *revision))
+        .collect()
+}
+
+fn read_files(
+    kind: FileKind,
+    revisions: BTreeMap<String, u64>,
+) -> impl Iterator<Item = ((FileKind, String), u64)> {
+    revisions
+        .into_iter()
+        .map(move |(name, revision)| ((kind, name), revision))
 }
 
 fn write_versions(versions: &Versions) -> Vec<stored::ReleasedService> {

@@ -22,7 +22,7 @@ use tonic::codegen::Bytes;
 use tonic::codegen::http::Request;
 
 use super::deploy_scope::{BoundsError, DigestCheck, check_digest, check_job, check_update};
-use crate::plan::earlier;
+use crate::plan::version;
 use crate::rpc::{limits, resolve};
 use crate::state::{Answer, State};
 
@@ -49,7 +49,9 @@ impl Bearer<'_> {
     /// # Errors
     /// Fails if the request exceeds the bounds.
     pub async fn looked_at(&self, request: Request<Body>) -> Result<Request<Body>, Status> {
-        let (head, body) = request.into_parts();
+        let (mut head, body) = request.into_parts();
+        // With it, a rollback would also change settings, which are not checked below.
+        head.headers.remove(skep_proto::engine_api::HEADER);
         let body = Limited::new(body, MAX_MESSAGE_BYTES).collect();
         let body = tokio::time::timeout(MESSAGE_TIMEOUT, body).await;
         let body = body.map_err(|_| {
@@ -247,10 +249,10 @@ impl Bearer<'_> {
             return Ok(message);
         }
         message.revision = Some(base_revision(&old, message.revision)?);
-        let back = earlier(&old, message.to)
+        let back = version::target(self.state, &old, message.to)
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
         message.to = Some(back.number);
-        let mut new = ServiceSpec::clone(&back.spec);
+        let mut new = version::with_version(self.state, &old.spec, &back.spec);
         // A manager derived the platforms from that revision's image.
         new.task.platforms.clone_from(&old.spec.task.platforms);
         check_update(self.bounds, &old.spec, &new).map_err(|it| self.beyond(&it))?;

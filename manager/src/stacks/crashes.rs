@@ -18,7 +18,7 @@ pub(super) fn find(state: &State, release: &Release) -> Option<String> {
         .spec
         .members
         .iter()
-        .filter(|member| !member.is_migration);
+        .filter(|member| !member.is_migration && !member.is_optional);
     members.find_map(|member| {
         let name = &member.name;
         let service = history::service(state, release, name)
@@ -43,7 +43,10 @@ fn is_watched(release: &Release, service: &Service) -> bool {
         .is_some_and(|(before, update)| {
             update.to > before.revision
                 && !update.state.rolls_back()
-                && update.config.failure_action != FailureAction::Continue
+                && matches!(
+                    update.config.failure_action,
+                    FailureAction::Auto | FailureAction::Rollback
+                )
                 && update.config.max_failure_millionths == 0
         })
 }

@@ -1,6 +1,6 @@
 //! What the history of a stack records, and how long. Pure.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -111,6 +111,7 @@ pub(super) fn baseline(first: &Release) -> Release {
             ..ReleaseSpec::default()
         },
         before: Versions::new(),
+        files_before: BTreeMap::new(),
         services: first.before.clone(),
         ..first.clone()
     }

@@ -10,6 +10,7 @@ use skep_proto::task::{Task, TaskState, TaskStatus};
 
 use super::{Pass, Verdict, history};
 use crate::plan;
+use crate::state::backups;
 use crate::state::stacks::Release;
 use crate::state::{Change, State};
 
@@ -43,6 +44,42 @@ fn is_running(state: &State, service: &Service) -> bool {
     unfinished(state, service)
         .iter()
         .any(|task| task.status.state >= TaskState::Starting)
+}
+
+/// Returns the names of the migrations of a stack whose data may have been restored since their last run began.
+pub(crate) fn outdated(state: &State, stack: &str) -> Vec<String> {
+    let has_replaced_data = |restore: &&Arc<backups::Restore>| {
+        !restore.is_drill
+            && restore.phase != backups::Phase::Fetching
+            && (restore.error.is_empty() || !restore.renamed.is_empty())
+    };
+    let restores = state.restores().values().filter(has_replaced_data);
+    let restored = Vec::from_iter(
+        restores
+            .filter_map(|restore| Some((state.service_named(&restore.service)?, restore.since))),
+    );
+
+    let is_outdated = |migration: &&Arc<Service>| {
+        let last_run = state.tasks_of(migration.id).map(|task| task.created).max();
+        restored
+            .iter()
+            .any(|(service, at)| Some(*at) > last_run && may_reach(migration, service))
+            && state.is_migration(migration)
+    };
+    let services = state.stack_services(stack).filter(is_outdated);
+    services.map(|service| service.spec.name.clone()).collect()
+}
+
+/// Its database may be in another stack.
+fn may_reach(migration: &Service, other: &Service) -> bool {
+    let networks = &migration.spec.task.networks;
+    migration.spec.labels.get(STACK_LABEL) == other.spec.labels.get(STACK_LABEL)
+        || other
+            .spec
+            .task
+            .networks
+            .iter()
+            .any(|used| networks.iter().any(|own| own.network == used.network))
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -115,7 +152,9 @@ impl Pass<'_> {
         let paused = match self.judge_service(service, request) {
             Verdict::Pending => return None,
             Verdict::Succeeded => None,
-            Verdict::Failed(_) => plan::paused(service, WITHDRAWN.to_owned()),
+            Verdict::Failed(_) | Verdict::Incomplete(_) => {
+                plan::paused(service, WITHDRAWN.to_owned())
+            }
         };
         Some(Vec::from_iter(
             paused.map(|service| Change::PutService(Arc::new(service))),

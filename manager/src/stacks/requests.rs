@@ -1,17 +1,59 @@
 //! What the client of a release can ask for. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::time::ClusterTime;
 
-use super::{history, put};
+use super::{files, history, put};
+use crate::plan::MAX_ENTRY_BYTES;
 use crate::state::stacks::{Phase, Release, ReleaseSpec, Versions};
 use crate::state::{Operation, State};
 
 /// A lease is written at most this often.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The rest of an entry is for the change of a service that goes with the record, and for its error.
+const MAX_RECORD_BYTES: usize = MAX_ENTRY_BYTES - (128 << 10);
+/// The most bytes that a name takes in a record besides its text: tags, lengths, an ID and a revision.
+const NAME_OVERHEAD: usize = 26;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the record of this release would have {0} bytes, and the limit is {MAX_RECORD_BYTES}; split the stack, or leave out \
+     dependencies that follow from others"
+)]
+pub(crate) struct TooLarge(usize);
+
+/// Checks that every later entry of a release can be written. One that cannot would keep the turn for ever.
+pub(crate) fn check_size(state: &State, spec: &ReleaseSpec) -> Result<(), TooLarge> {
+    let dependencies = spec.members.iter().flat_map(|member| &member.depends_on);
+    let dependencies: usize = dependencies.map(|name| name.len() + 3).sum();
+
+    let existing = state
+        .stack_services(&spec.stack)
+        .map(|service| &service.spec.name);
+    let names = BTreeSet::from_iter(existing.chain(spec.members.iter().map(|member| &member.name)));
+    let names: usize = names.iter().map(|name| name.len() + NAME_OVERHEAD).sum();
+    let members: usize = spec
+        .members
+        .iter()
+        .map(|member| member.name.len() + NAME_OVERHEAD)
+        .sum();
+    let files = files::revisions(state, &spec.stack);
+    let files: usize = files
+        .keys()
+        .map(|(_, name)| name.len() + NAME_OVERHEAD)
+        .sum();
+
+    // The first entry of a stack has two records. A name may be in the versions before, those after, and those restored.
+    let bytes = 2 * (members + dependencies) + 3 * names + files;
+    if bytes > MAX_RECORD_BYTES {
+        return Err(TooLarge(bytes));
+    }
+    Ok(())
+}
 
 #[derive(Clone, Copy)]
 pub(crate) enum ClientStep<'a> {
@@ -40,6 +82,7 @@ pub(crate) fn queue(
         renewed: now,
         submitted: false,
         before: Versions::new(),
+        files_before: BTreeMap::new(),
         services: Versions::new(),
         restored: BTreeMap::new(),
         removed: Vec::new(),

@@ -5,13 +5,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use skep_proto::file::FileId;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::{Revision, Service};
-use skep_proto::spec::{STACK_LABEL, UpdateConfig};
+use skep_proto::spec::{FailureAction, STACK_LABEL, UpdateConfig};
 
-use super::{Pass, Verdict, entry, history};
-use crate::decision::Call;
-use crate::plan::{self, Author};
+use super::{Pass, Verdict, entry, files, history};
+use crate::decision::{Call, entry_with_change};
+use crate::plan::routes::requested;
+use crate::plan::{self, Author, version};
+use crate::state::routes::collide;
 use crate::state::stacks::{Phase, Release, Version, Versions};
 use crate::state::{Change, LogEntry, State, uses};
 
@@ -28,8 +31,14 @@ pub(crate) enum Obstacle {
     Removed(String),
     #[error("service {0} no longer keeps revision {1}")]
     Forgotten(String, u64),
-    #[error("a secret or config of service {0} has been removed since")]
-    FileRemoved(String),
+    #[error("{file}, which service {service} needs, has been removed since")]
+    FileRemoved { service: String, file: String },
+    #[error("the route {0} has moved to service {1} since, and a rollback moves no route")]
+    RouteMoved(String, String),
+    #[error(
+        "{0} keeps its new version, because {1}; to take it back too: skep service rollback {0}"
+    )]
+    Unsafe(String, &'static str),
     /// It may end with the change of another service.
     #[error("{0}: {1}")]
     Conflict(String, String),
@@ -91,10 +100,144 @@ pub(crate) fn find<'a>(
     let revision =
         revision.ok_or_else(|| Obstacle::Forgotten(name.to_owned(), version.revision))?;
 
-    if uses(&revision.spec.task).any(|(file, _)| state.file(file).is_none()) {
-        return Err(Obstacle::FileRemoved(name.to_owned()));
+    let mut task = revision.spec.task.clone();
+    version::rebind(state, &mut task);
+    let secrets = task
+        .container
+        .secrets
+        .iter()
+        .map(|used| (FileId::from(used.id), &used.name));
+    let configs = task
+        .container
+        .configs
+        .iter()
+        .map(|used| (FileId::from(used.id), &used.name));
+    if let Some((id, file)) = secrets
+        .chain(configs)
+        .find(|(id, _)| state.file(*id).is_none())
+    {
+        return Err(Obstacle::FileRemoved {
+            service: name.to_owned(),
+            file: format!("{} {file}", id.kind()),
+        });
     }
     Ok((service, revision))
+}
+
+/// Returns the services that a user's rollback to `target` changes, each with the revision whose version it gets.
+pub(crate) fn changes<'a>(
+    state: &'a State,
+    target: &Release,
+) -> Result<Vec<(&'a Service, &'a Revision)>, Obstacle> {
+    let mut found = Vec::new();
+    for (name, version) in target
+        .services
+        .iter()
+        .filter(|(_, version)| !version.runs_once)
+    {
+        let (service, revision) = find(state, target, name, version)?;
+        check_routes(state, &target.spec.stack, service, revision)?;
+        if !version::is_running(state, &service.spec, &revision.spec) {
+            found.push((service, revision));
+        }
+    }
+    Ok(found)
+}
+
+/// The service that has taken a route over would be removed, or would return to a version that does not serve it.
+fn check_routes(
+    state: &State,
+    stack: &str,
+    service: &Service,
+    revision: &Revision,
+) -> Result<(), Obstacle> {
+    let kept = requested(state, &service.spec);
+    let mut lost = requested(state, &revision.spec);
+    lost.retain(|route| !kept.iter().any(|own| collide(own, route)));
+
+    for route in lost {
+        let has_it = |other: &&Arc<Service>| {
+            requested(state, &other.spec)
+                .iter()
+                .any(|own| collide(own, &route))
+        };
+        if let Some(holder) = state.stack_services(stack).find(has_it) {
+            return Err(Obstacle::RouteMoved(route.url(), holder.spec.name.clone()));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the name of a service whose rollback, by itself or with its stack, would need a secret or config.
+pub(crate) fn needs_file(state: &State, id: FileId) -> Option<&String> {
+    let has_it = |revision: &Revision| uses(&revision.spec.task).any(|(used, _)| used == id);
+    let released = |service: &Service| {
+        let release = target(state, service.spec.labels.get(STACK_LABEL)?, 0).ok()?;
+        let version = release.services.get(&service.spec.name)?;
+        (version.id == service.id && !version.runs_once).then_some(version.revision)
+    };
+
+    let mut former_users = state
+        .services()
+        .filter(|service| service.removed.is_none() && service.history.iter().any(has_it))
+        // A job is not rolled back with its service or its stack.
+        .filter(|service| state.updated_after(service).is_none() && !state.is_migration(service));
+    let user = former_users.find(|service| {
+        version::target(state, service, None).is_ok_and(has_it)
+            || released(service)
+                .and_then(|number| service.kept(number))
+                .is_some_and(has_it)
+    })?;
+    Some(&user.spec.name)
+}
+
+/// Names the secrets and configs that a rollback has taken back so far.
+pub(crate) fn notes(state: &State, release: &Release) -> Vec<String> {
+    let mut notes = BTreeSet::new();
+    for (name, number) in &release.restored {
+        let revisions = history::service(state, release, name)
+            .zip(
+                release
+                    .before
+                    .get(name)
+                    .map(|before| before.revision)
+                    .or(number.checked_sub(1)),
+            )
+            .and_then(|(service, before)| service.kept(before).zip(service.kept(*number)));
+        if let Some((old, new)) = revisions {
+            notes.extend(version::taken_back(state, &old.spec, &new.spec));
+        }
+    }
+    Vec::from_iter(notes)
+}
+
+/// Returns the services that deploys have created since the stack had `versions`.
+pub(crate) fn added_since(state: &State, release: &Release, versions: &Versions) -> Versions {
+    let first = release
+        .spec
+        .rollback_to
+        .map_or(release.number, |number| number.saturating_add(1));
+    let mut later = history::of(state, &release.spec.stack);
+    later.retain(|other| other.number >= first);
+
+    let mut added = history::versions(state, release);
+    added.retain(|name, version| {
+        let member = later.iter().rev().find_map(|other| other.member(name));
+        !versions.contains_key(name)
+            && !release.kept.contains(name)
+            && !version.runs_once
+            && member.is_some_and(|member| !member.is_migration)
+    });
+    added
+}
+
+/// Returns why a service of a failed release must keep its new version, if so.
+fn risk(state: &State, service: &Service, target: &Revision) -> Option<&'static str> {
+    if service.spec.update.failure_action == FailureAction::Rollback {
+        return None;
+    }
+    plan::rollback_risk(state, service, &target.spec)
+        .or_else(|| plan::interruption_risk(state, service))
 }
 
 /// The services that have not returned.
@@ -109,6 +252,11 @@ struct Remaining<'a> {
 impl Pass<'_> {
     /// Takes the next step of a rollback, if one is due.
     pub(super) fn roll_back(&mut self, release: &Release) -> Option<LogEntry> {
+        // A content may fill an entry, so the record is not in it.
+        if let Some(change) = files::restore_next(self.state, release, self.observed.wall) {
+            return Some(entry_with_change(change));
+        }
+
         let versions = match release
             .spec
             .rollback_to
@@ -125,9 +273,18 @@ impl Pass<'_> {
             .members
             .iter()
             .map(|member| (&member.name, &member.depends_on[..]));
+        // A failed release has changed a service outside its files only by a secret or config.
+        let state = self.state;
+        let is_affected = |name: &str| {
+            release.spec.rollback_to.is_some()
+                || history::service(state, release, name).is_some_and(|service| {
+                    uses(&service.spec.task)
+                        .any(|(file, _)| files::is_changed(state, release, file))
+                })
+        };
         let others = versions
             .keys()
-            .filter(|name| release.member(name).is_none());
+            .filter(|name| release.member(name).is_none() && is_affected(name));
 
         let mut remaining = Remaining::default();
         for (name, dependencies) in members.chain(others.map(|name| (name, &[][..]))) {
@@ -147,7 +304,7 @@ impl Pass<'_> {
         }
 
         // The new services go last, because the new versions of the others may need them.
-        let added = self.added_since(release, versions);
+        let added = added_since(self.state, release, versions);
         if !added.is_empty() && remaining.failures.is_empty() {
             return self.remove_added(release, added);
         }
@@ -174,11 +331,13 @@ impl Pass<'_> {
             match self.judge_service(service, Request::new(*revision, RequestKind::Repeat)) {
                 Verdict::Pending => remaining.waiting.extend([name]),
                 Verdict::Succeeded => {}
-                Verdict::Failed(reason) => remaining.failures.push(reason),
+                Verdict::Failed(reason) | Verdict::Incomplete(reason) => {
+                    remaining.failures.push(reason)
+                }
             }
         } else if service.is_none_or(|service| service.revision != version.revision) {
             match self.restore(release, name, version) {
-                Ok(entry) => return Some(entry),
+                Ok(entry) => return entry,
                 Err(conflict @ Obstacle::Conflict(..)) => {
                     remaining.conflicts.push(conflict.to_string())
                 }
@@ -188,12 +347,13 @@ impl Pass<'_> {
         None
     }
 
+    /// Returns `None` if the service runs that version already.
     fn restore(
         &self,
         release: &Release,
         name: &str,
         version: &Version,
-    ) -> Result<LogEntry, Obstacle> {
+    ) -> Result<Option<LogEntry>, Obstacle> {
         let mut draft = self.state.clone().at(self.observed.now);
         let (old, mut revision) = find(self.state, release, name, version)?;
         if release.spec.rollback_to.is_none() {
@@ -202,6 +362,11 @@ impl Pass<'_> {
                 earlier.number <= version.revision && !old.is_abandoned(earlier)
             };
             revision = old.history.iter().rfind(has_run).unwrap_or(revision);
+            if let Some(risk) = risk(self.state, old, revision) {
+                return Err(Obstacle::Unsafe(name.to_owned(), risk));
+            }
+        } else if version::is_running(self.state, &old.spec, &revision.spec) {
+            return Ok(None);
         }
 
         let author = Author {
@@ -213,13 +378,17 @@ impl Pass<'_> {
             at: self.observed.wall,
         };
         let conflict = |reason: String| Obstacle::Conflict(name.to_owned(), reason);
-        let new = plan::rolled_back(&draft, old, Some(revision.number), author);
+        // A failed release is undone whole. A later rollback leaves the settings.
+        let new = match release.spec.rollback_to {
+            Some(_) => plan::rolled_back(&draft, old, Some(revision.number), author),
+            None => plan::reverted(&draft, old, Some(revision.number), author),
+        };
         let mut new = new.map_err(|error| conflict(error.to_string()))?;
 
         let mut release = release.clone();
         if new.spec == old.spec {
             release.restored.insert(name.to_owned(), old.revision);
-            return Ok(entry(release, Vec::new()));
+            return Ok(Some(entry(release, Vec::new())));
         }
         use_update_order(&draft, old, &mut new);
         plan::routes::check_service(&draft, &new.spec, Some(&old.spec)).map_err(conflict)?;
@@ -233,27 +402,7 @@ impl Pass<'_> {
             &change,
         );
         tried.map_err(|error| conflict(error.to_string()))?;
-        Ok(entry(release, vec![change]))
-    }
-
-    /// Returns the services that deploys have created since the stack had `versions`.
-    fn added_since(&self, release: &Release, versions: &Versions) -> Versions {
-        let first = release
-            .spec
-            .rollback_to
-            .map_or(release.number, |number| number.saturating_add(1));
-        let mut later = history::of(self.state, &release.spec.stack);
-        later.retain(|other| other.number >= first);
-
-        let mut added = history::versions(self.state, release);
-        added.retain(|name, version| {
-            let member = later.iter().rev().find_map(|other| other.member(name));
-            !versions.contains_key(name)
-                && !release.kept.contains(name)
-                && !version.runs_once
-                && member.is_some_and(|member| !member.is_migration)
-        });
-        added
+        Ok(Some(entry(release, vec![change])))
     }
 
     /// An anonymous volume would go with its service, so that service stays. Only the nodes know the volumes of an image.
@@ -287,8 +436,10 @@ impl Pass<'_> {
         let phase = match failures.first() {
             Some(failure) => {
                 let separator = if release.error.is_empty() { "" } else { "; " };
-                release.error =
-                    format!("{}{separator}the rollback failed: {failure}", release.error);
+                release.error = format!(
+                    "{}{separator}the rollback is incomplete: {failure}",
+                    release.error
+                );
                 Phase::Failed
             }
             None if is_requested => Phase::Succeeded,

@@ -1,6 +1,6 @@
 //! Compares a task that accepts no connection on its published ports with the earlier tasks of its slot. Pure.
 //!
-//! A closed port alone is no fault: many services publish one that they do not use.
+//! A closed port alone stops no task, because a program may start slowly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const REPORTED_WITHIN: Duration = Duration::from_secs(2);
 /// As for a route.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// For a program that is not known to start quickly.
-const SLOW_LISTEN_TIMEOUT: Duration = Duration::from_secs(600);
+pub(crate) const SLOW_LISTEN_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum PortState {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use skep_proto::file::FileKind;
 use skep_proto::ids::{RequestId, ServiceId, TokenId};
 use skep_proto::service::Service;
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
@@ -32,6 +33,8 @@ pub(crate) struct Member {
     pub name: String,
     pub depends_on: Vec<String>,
     pub is_migration: bool,
+    /// Others depend on it, and none requires it. Its failure is not rolled back with the stack.
+    pub is_optional: bool,
 }
 
 /// The version of a service at one moment.
@@ -80,6 +83,8 @@ pub(crate) struct Release {
     pub submitted: bool,
     /// The stack when its turn began.
     pub before: Versions,
+    /// The newest revision of each of the stack's secrets and configs at that time.
+    pub files_before: BTreeMap<(FileKind, String), u64>,
     /// What it asked for.
     pub services: Versions,
     /// The revisions with which its rollback has returned services.
@@ -98,6 +103,11 @@ impl Release {
     /// A stack has at most one active release.
     pub fn is_active(&self) -> bool {
         self.is_open() && self.phase != Phase::Queued
+    }
+
+    /// Whether it removes its stack.
+    pub fn is_removal(&self) -> bool {
+        self.spec.prune && self.spec.members.is_empty()
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
@@ -211,6 +221,45 @@ impl State {
                 .get(STACK_LABEL)
                 .is_some_and(|label| label == stack)
         })
+    }
+
+    /// Returns the releases of a service's stack that have had their turn, newest first.
+    fn releases_of(&self, service: &Service) -> impl Iterator<Item = &Arc<Release>> {
+        let stack = service.spec.labels.get(STACK_LABEL);
+        let releases = stack.map_or(&[][..], |stack| self.releases(stack));
+        releases.iter().rev().filter(|release| release.number > 0)
+    }
+
+    /// Whether the last release that names a service has it as a migration.
+    pub(crate) fn is_migration(&self, service: &Service) -> bool {
+        self.releases_of(service)
+            .find_map(|release| release.member(&service.spec.name))
+            .is_some_and(|member| member.is_migration)
+    }
+
+    /// Returns the names of the services that depend on `service`, directly or not, in the files that are in force.
+    pub(crate) fn dependents(&self, service: &Service) -> BTreeSet<&String> {
+        let name = &service.spec.name;
+        let in_force = self
+            .releases_of(service)
+            .find(|release| release.phase != Phase::RolledBack && !release.is_removal());
+        let members = in_force
+            .into_iter()
+            .flat_map(|release| &release.spec.members);
+
+        // Only later members count, so that no two services wait for each other.
+        let mut found = BTreeSet::new();
+        for member in members.skip_while(|member| member.name != *name).skip(1) {
+            if member
+                .depends_on
+                .iter()
+                .any(|needed| needed == name || found.contains(needed))
+            {
+                found.insert(&member.name);
+            }
+        }
+        found.remove(name);
+        found
     }
 
     /// Returns the recorded volumes whose names start with `prefix`.

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::body::RequestBody;
 use crate::context::BUFFER_BYTES;
 use crate::cookies::TaskKey;
+use crate::errors::Baseline;
 use crate::sample::Sample;
 use crate::socket::TaskSocket;
 
@@ -74,10 +75,17 @@ pub(crate) struct Balancer {
     next: AtomicUsize,
     /// Whether a request has come since the last target went.
     has_missed: AtomicBool,
+    baseline: Mutex<Baseline>,
 }
 
 impl Balancer {
     pub fn set_targets(&self, targets: Vec<Target>) {
+        let mut baseline = self.baseline.lock();
+        baseline.update(&self.targets.load());
+        for target in &targets {
+            target.backend.sample.errors.inherit(*baseline);
+        }
+
         self.has_missed.fetch_and(targets.is_empty(), Relaxed);
         self.targets.store(Arc::new(targets));
     }

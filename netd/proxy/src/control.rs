@@ -27,7 +27,7 @@ use crate::cookies::Sticky;
 use crate::options::Prepared;
 use crate::rate_limit::RateLimit;
 use crate::table::{Certificate, Entry, Table};
-use crate::{forward_auth, metrics, server};
+use crate::{errors, forward_auth, metrics, server};
 
 /// The size limit of a table: enough for tens of thousands of certificates.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -123,6 +123,9 @@ impl Proxy {
         if command.probe {
             status.unconnected = self.probe();
         }
+        if command.check {
+            self.check(&command.sampled);
+        }
         if command.metrics {
             status.metrics = metrics::encode(
                 self.entries
@@ -147,6 +150,20 @@ impl Proxy {
             }
         }
         unconnected
+    }
+
+    fn check(&self, sampled: &[String]) {
+        let sampled = BTreeSet::from_iter(sampled);
+        let is_sampled = |backend: &Backend| sampled.contains(&backend.endpoint.task);
+        let device = self.context.config.device.as_deref();
+        for entry in self.entries.values() {
+            errors::check(
+                &entry.route,
+                &entry.balancer.targets.load(),
+                is_sampled,
+                device,
+            );
+        }
     }
 
     fn streaming_tasks(&self) -> Vec<String> {
@@ -197,6 +214,7 @@ impl Proxy {
             sum.reset += counts.reset;
             sum.unanswered += counts.unanswered;
             sum.pending += counts.pending;
+            add_errors(sum, &backend.sample.errors.summary());
 
             match backend.open_for().map(wire::millis) {
                 Some(open) if sum.closed_port == 0 => {
@@ -499,4 +517,14 @@ async fn read<M: Message + Default>(stream: &mut UnixStream) -> io::Result<M> {
     let mut bytes = vec![0; length];
     stream.read_exact(&mut bytes).await?;
     M::decode(&*bytes).map_err(io::Error::other)
+}
+
+/// A task may have several ports.
+fn add_errors(sum: &mut wire::ResponseSample, port: &crate::errors::Summary) {
+    sum.recent_responses += port.responses;
+    sum.recent_errors += port.errors;
+    sum.is_unavailable |= port.is_unavailable;
+    sum.failed_before |= port.failed_before;
+    sum.check_failed_before |= port.check_failed_before;
+    sum.check_status = sum.check_status.max(port.check_status.into());
 }

@@ -144,6 +144,9 @@ pub(crate) fn relay(
     permit: Option<OwnedSemaphorePermit>,
 ) -> Response<ResponseBody> {
     let is_error = response.status().is_server_error();
+    if is_error {
+        lease.backend.sample.errors.note_error(response.status());
+    }
     lease
         .backend
         .sample

@@ -13,6 +13,7 @@ mod context;
 mod control;
 mod cookies;
 mod error_page;
+mod errors;
 mod forward;
 mod forward_auth;
 mod headers;

@@ -8,6 +8,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::errors::ErrorRecord;
+
 /// How many seconds a sample covers.
 const SAMPLE_SECONDS: usize = 60;
 /// A client that leaves sooner has changed its mind, and has not waited in vain.
@@ -56,6 +58,7 @@ pub(crate) struct Sample {
     /// The clients that have given up since the last response.
     pub abandoned: AtomicU32,
     has_served: AtomicBool,
+    pub errors: ErrorRecord,
 }
 
 impl Sample {
@@ -91,6 +94,9 @@ impl Sample {
     pub fn record(&self, fault: Option<Fault>) {
         if fault.is_none() && !self.has_served() {
             self.has_served.store(true, Relaxed);
+        }
+        if matches!(fault, None | Some(Fault::Status | Fault::Reset)) {
+            self.errors.record(fault.is_some());
         }
         self.count(1, fault);
     }

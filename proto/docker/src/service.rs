@@ -6,7 +6,7 @@ use anyhow::Context;
 use serde_json::Value;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{
-    Mode, PortSpec, Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
+    FailureAction, Mode, PortSpec, Protocol, PublishMode, ServiceSpec, TaskSpec, UpdateConfig,
 };
 use skep_proto::wire;
 
@@ -75,8 +75,8 @@ fn spec(spec: &ServiceSpec) -> model::ServiceSpec {
         labels: spec.labels.to_map(),
         task: template(&spec.task),
         mode: mode(spec.mode),
-        update: Some(update(&spec.update)),
-        rollback: Some(update(&spec.rollback)),
+        update: Some(update(&spec.update, FailureAction::Rollback)),
+        rollback: Some(update(&spec.rollback, FailureAction::Pause)),
         networks: None,
         endpoint: endpoint(spec),
     }
@@ -167,11 +167,17 @@ fn mode(mode: Mode) -> model::Mode {
     shown
 }
 
-fn update(config: &UpdateConfig) -> model::UpdateConfig {
+/// `usual` is what the default failure action mostly does.
+fn update(config: &UpdateConfig, usual: FailureAction) -> model::UpdateConfig {
+    let action = match config.failure_action {
+        FailureAction::Auto => usual,
+        chosen => chosen,
+    };
+
     model::UpdateConfig {
         parallelism: Some(config.parallelism),
         delay: nanoseconds(config.delay),
-        failure_action: name(names::FAILURE_ACTIONS, config.failure_action),
+        failure_action: name(names::FAILURE_ACTIONS, action),
         monitor: nanoseconds(config.monitor),
         max_failure_ratio: Some(f64::from(config.max_failure_millionths) / 1e6),
         order: name(names::ORDERS, config.order),

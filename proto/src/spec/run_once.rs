@@ -25,8 +25,9 @@ impl ServiceSpec {
     pub fn to_run_once(&self) -> Self {
         let mut spec = self.clone();
         spec.task.run_once();
-        if spec.update.failure_action == FailureAction::Rollback {
-            spec.update.failure_action = FailureAction::Pause;
+        // The default pauses work that runs once.
+        if spec.update.failure_action != FailureAction::Continue {
+            spec.update.failure_action = FailureAction::Auto;
         }
         spec
     }

@@ -1,4 +1,4 @@
-//! Rolling update settings. Names and defaults follow Docker.
+//! Rolling update settings. Names follow Docker, and so do all defaults but the failure action.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Default for UpdateConfig {
         Self {
             parallelism: 1,
             delay: Duration::ZERO,
-            failure_action: FailureAction::Pause,
+            failure_action: FailureAction::Auto,
             monitor: Duration::from_secs(5),
             max_failure_millionths: 0,
             order: UpdateOrder::StopFirst,
@@ -38,12 +38,25 @@ impl Default for UpdateConfig {
 /// The action to take when too many new tasks fail.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FailureAction {
-    /// Pause the update until the user decides; the default.
+    /// Roll back, unless the new version may have converted its data, or this is a rollback: then pause. The default.
+    Auto,
+    /// Pause the update until the user decides.
     Pause,
     /// Continue the update.
     Continue,
     /// Roll back to the previous spec. Not valid for a rollback itself.
     Rollback,
+}
+
+impl FailureAction {
+    /// Returns it as the action of a rollback, which can only pause or continue.
+    #[must_use]
+    pub fn for_rollback(self) -> Self {
+        match self {
+            Self::Continue => self,
+            Self::Auto | Self::Pause | Self::Rollback => Self::Auto,
+        }
+    }
 }
 
 /// The order of operations when a task is replaced.

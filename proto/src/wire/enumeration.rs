@@ -9,8 +9,8 @@ use crate::node::{Availability, NodeState, Role};
 use crate::rollout::{OutcomeState, RequestKind, Until};
 use crate::service::UpdateState;
 use crate::spec::{
-    EndpointMode, FailureAction, Propagation, Protocol, PublishMode, PullPolicy, RestartCondition,
-    Seccomp, UpdateOrder,
+    EndpointMode, Propagation, Protocol, PublishMode, PullPolicy, RestartCondition, Seccomp,
+    UpdateOrder,
 };
 use crate::task::TaskState;
 use crate::view::EndpointState;
@@ -111,7 +111,7 @@ enumeration!(
     only in requests: Reboot, Pause
 );
 enumeration!(EndpointMode, EndpointMode, Vip, Dnsrr);
-enumeration!(FailureAction, FailureAction, Pause, Continue, Rollback);
+
 enumeration!(UpdateOrder, UpdateOrder, StopFirst, StartFirst);
 enumeration!(
     UpdateState,

@@ -8,8 +8,8 @@ use crate::constraint::{Constraint, Key};
 use crate::image::{Image, ImageRef};
 use crate::resources::{Limits, Resources};
 use crate::spec::{
-    Autoscale, Echo, EndpointMode, LogDriver, Mode, NetworkUse, Platform, PortSpec, RestartPolicy,
-    ServiceSpec, TaskSpec, UpdateConfig,
+    Autoscale, Echo, EndpointMode, FailureAction, LogDriver, Mode, NetworkUse, Platform, PortSpec,
+    RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
 };
 use crate::wire;
 
@@ -132,10 +132,17 @@ impl From<wire::service_spec::Mode> for Mode {
 
 impl From<&UpdateConfig> for wire::UpdateConfig {
     fn from(config: &UpdateConfig) -> Self {
+        let action = match config.failure_action {
+            FailureAction::Auto | FailureAction::Pause => wire::FailureAction::Pause,
+            FailureAction::Continue => wire::FailureAction::Continue,
+            FailureAction::Rollback => wire::FailureAction::Rollback,
+        };
+
         Self {
             parallelism: config.parallelism,
             delay_ms: millis(config.delay),
-            failure_action: wire::FailureAction::from(config.failure_action).into(),
+            failure_action: action.into(),
+            is_action_chosen: config.failure_action == FailureAction::Pause,
             monitor_ms: millis(config.monitor),
             max_failure_millionths: config.max_failure_millionths,
             order: wire::UpdateOrder::from(config.order).into(),
@@ -148,13 +155,20 @@ impl TryFrom<wire::UpdateConfig> for UpdateConfig {
     type Error = WireError;
 
     fn try_from(from: wire::UpdateConfig) -> Result<Self, WireError> {
+        let failure_action = match from.failure_action() {
+            wire::FailureAction::Pause if from.is_action_chosen => FailureAction::Pause,
+            wire::FailureAction::Pause => FailureAction::Auto,
+            wire::FailureAction::Continue => FailureAction::Continue,
+            wire::FailureAction::Rollback => FailureAction::Rollback,
+            wire::FailureAction::Unspecified => {
+                return Err(WireError::new("failure_action", "has no known value"));
+            }
+        };
+
         Ok(Self {
             parallelism: from.parallelism,
             delay: Duration::from_millis(from.delay_ms),
-            failure_action: enumeration::<wire::FailureAction, _>(
-                from.failure_action,
-                "failure_action",
-            )?,
+            failure_action,
             monitor: Duration::from_millis(from.monitor_ms),
             max_failure_millionths: from.max_failure_millionths,
             order: enumeration::<wire::UpdateOrder, _>(from.order, "order")?,

@@ -233,10 +233,11 @@ fn inspected(cluster: &Cluster) {
     assert_eq!(key.code, 0, "{key:?}");
     skep("network create front");
     skep(
-        "service create --name all --network front --secret key --env MODE=x --limit-memory 64m \
+        "service create -d --name all --network front --secret key --env MODE=x --limit-memory 64m \
          --mount type=volume,source=rows,target=/rows --mount type=bind,source=/etc,target=/srv,ro \
          --publish mode=host,target=80,published=8080 box:1 sleep 100000",
     );
+    cluster.until("it runs", || !cluster.running("node-1", "all").is_empty());
     let task = cluster.running("node-1", "all").remove(0);
     let id = task["id"].as_str().unwrap();
     let shown = |template: &str| {

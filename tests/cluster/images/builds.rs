@@ -43,7 +43,13 @@ fn a_folder_is_built_deployed_and_rolled_out() {
     std::fs::write(at("Dockerfile"), DOCKERFILE).unwrap();
     let deploy = |name: &str| {
         std::fs::write(at("name"), name).unwrap();
-        let deployed = folder.stack(&cluster, &["deploy", "--build"]);
+        // Only the first deploy needs the flag.
+        let words: &[&str] = if name == "one" {
+            &["deploy", "--build"]
+        } else {
+            &["deploy"]
+        };
+        let deployed = folder.stack(&cluster, words);
         assert_eq!(deployed.code, 0, "{deployed:?}\n{}", cluster.logs());
         let tasks = cluster.running("node-1", "shop_web");
         let nodes: BTreeSet<_> = tasks.iter().filter_map(|it| it["node"].as_str()).collect();

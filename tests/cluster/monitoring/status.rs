@@ -202,7 +202,7 @@ const CASES: [(&str, &str, &str); 9] = [
     ),
     (
         "update-paused",
-        "$create -e CODE= $box '${CODE:+exit 1}; sleep 999'; skep rollout status app; skep service update -d --env-add CODE=1 app",
+        "$create -e CODE= $box '${CODE:+exit 1}; sleep 999'; skep rollout status app; skep service update -d --update-failure-action pause --env-add CODE=1 app",
         "",
     ),
     (

@@ -395,7 +395,7 @@ fn a_deploy_moves_a_route_and_needs_its_port_open(cluster: &Cluster) {
     for (owner, port, code, words) in [
         ("b", 80, 0, "Creating"),
         ("a", 80, 0, "Updating"),
-        ("a", 81, 11, "accepts connections on port 81"),
+        ("a", 81, 10, "accepts connections on port 81"),
     ] {
         let service =
             json!({"image": "skep/hello", "deploy": {"update_config": {"monitor": "100ms"}}});

@@ -57,7 +57,7 @@ fn a_broken_version_replaces_no_task_and_reports_why() {
     registry.start(&cluster);
     // The program takes no signal.
     let create = "service create -d --name app --replicas 2 --restart-delay 0s --stop-grace-period 100ms \
-                  --update-order start-first --update-monitor 1s --rollback-monitor 1s outside:5000/app:1";
+                  --update-order start-first --update-failure-action pause --update-monitor 1s --rollback-monitor 1s outside:5000/app:1";
     cluster.skep("node-1", &create.split_whitespace().collect::<Vec<_>>());
     cluster.until("two run", || serving(&cluster).len() == 2);
     let old = serving(&cluster);

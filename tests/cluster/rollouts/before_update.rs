@@ -13,7 +13,12 @@ use crate::support::remote_client::RemoteClient;
 fn web(cluster: &Cluster) {
     cluster.skep("node-1", &["network", "create", "front"]);
     let args = ["service", "create", "--name", "web", "--replicas", "2"];
-    let more = ["--network", "front", "--update-monitor", "1s", "skep/hello"];
+    let more = [
+        "--network=front",
+        "--update-monitor=1s",
+        "--update-failure-action=pause",
+        "skep/hello",
+    ];
     cluster.skep("node-1", &[&args[..], &more].concat());
 }
 

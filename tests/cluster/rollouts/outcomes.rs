@@ -81,7 +81,7 @@ fn a_rollback_restores_contents_unless_they_were_revoked() {
     deploy("first");
     deploy("second");
     let back = cluster.skep_output("node-1", "service rollback shop_web");
-    assert!(back.code == 0 && !back.err.contains("Warning"), "{back:?}");
+    expect(&back, 0, "returns to its earlier content");
     assert_eq!(page(), "first");
 
     let rotated = filed(

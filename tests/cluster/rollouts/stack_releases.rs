@@ -21,7 +21,7 @@ connect = psycopg2.connect
 pooled = functools.cache(lambda thread, **options: connect(**options))
 psycopg2.connect = lambda **options: pooled(threading.get_ident(), **options)
 closing = contextlib.nullcontext";
-const RELEASE: &str = "stack deploy --build --atomic -c compose.yaml -c lab.yaml shop";
+const RELEASE: &str = "stack deploy --build -c compose.yaml -c lab.yaml shop";
 /// The first manager leads and is killed, so it gets no task.
 const LAB: &str = "x-placed: &placed {deploy: {placement: {constraints: [node.hostname != node-1]}}}
 services: {db: {<<: *placed, x-skep: !reset null}, migrate: *placed, worker: *placed, web: {<<: *placed, ports: ['8080:8000']}}";
@@ -154,16 +154,18 @@ fn a_stack_rolls_back_as_a_whole_and_runs_no_migration() {
     let show = "sh -c 'echo $V'";
     job.ends("one", "stack deploy shop", 0, "");
     job.ends("", "stack rollback shop", 15, "no earlier release");
-    job.ends("two", "stack deploy --atomic shop", 0, "");
+    job.ends("two", "stack deploy shop", 0, "");
 
     job.ends(
         "bad",
-        "stack deploy --atomic --profile extra shop",
+        "stack deploy --profile extra shop",
         10,
         "Removing service shop_extra",
     );
     job.assert_version(show, "two");
     job.ends("", "stack rollback --to 3 shop", 15, "did not succeed");
+    job.ends("", "stack rollback --plan shop", 2, "shop_web");
+    job.assert_version(show, "two");
     job.ends("", "stack rollback shop", 0, "runs no migration");
     job.assert_version(show, "one");
     job.ends("", "stack rollback shop", 15, "no earlier release");
@@ -191,12 +193,12 @@ fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
     job.ends("one", "stack diff shop", 2, "~ service shop_migrate");
     job.ends("one", "stack deploy --profile extra shop", 0, "");
     job.ends("one", "stack deploy shop", 0, "nothing to do");
-    assert_eq!(job.read("log"), "one\n".repeat(6));
+    assert_eq!(job.read("log"), "one\n".repeat(2));
 
     job.write("log", "");
     job.write("hold", "");
     thread::scope(|scope| {
-        scope.spawn(|| job.run("two", "stack deploy --reason cancelled shop"));
+        scope.spawn(|| job.run("two", "stack deploy --atomic=false --reason cancelled shop"));
         cluster.until("the migration runs", || job.read("log") == "two\n");
         job.ends(
             "three",
@@ -234,13 +236,13 @@ fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
 
     // More revisions than a service keeps.
     for _ in 0..8 {
-        job.ends("bad", "stack deploy --atomic --prune shop", 10, "");
+        job.ends("bad", "stack deploy --prune shop", 10, "");
     }
     job.ends("", "stack rollback shop", 0, "Returning to release 2");
     assert_eq!(job.history().lines().count(), 10);
     job.ends(
         "four",
-        "stack deploy --atomic --prune shop",
+        "stack deploy --prune shop",
         0,
         "Removing service shop_extra",
     );
@@ -257,20 +259,27 @@ fn a_crash_after_the_monitor_time_fails_the_release() {
     job.ends("one", "stack deploy shop", 0, "");
     job.ends(
         "late",
-        "stack deploy --atomic shop",
+        "stack deploy shop",
         10,
         "its new task shop_worker.1",
     );
     job.ends(
         "slow",
-        "stack deploy --atomic --timeout 5s shop",
+        "stack deploy --timeout 5s shop",
         10,
         "the whole stack",
     );
     job.assert_version("sh -c 'echo $V'", "one");
 
     thread::scope(|scope| {
-        scope.spawn(|| job.ends("late", "stack deploy shop", 11, "shop_worker"));
+        scope.spawn(|| {
+            job.ends(
+                "late",
+                "stack deploy --atomic=false shop",
+                11,
+                "shop_worker",
+            )
+        });
         cluster.until("the worker keeps crashing", || {
             job.read("crashes").lines().count() >= 4
         });
@@ -278,12 +287,7 @@ fn a_crash_after_the_monitor_time_fails_the_release() {
     });
 
     job.write("compose.yaml", &LATE.replace("sleep 4;", ""));
-    job.ends(
-        "late",
-        "stack deploy --atomic shop",
-        10,
-        "may have mixed versions",
-    );
+    job.ends("late", "stack deploy shop", 10, "may have mixed versions");
     job.ends("", "stack rollback shop", 0, "Returning to release 1");
     job.assert_version("sh -c 'echo $V'", "one");
 }
@@ -345,11 +349,7 @@ fn a_rollback_keeps_an_added_service_with_an_anonymous_volume() {
             "shop_db\nshop_files\nshop_migrate\nshop_web\nshop_worker\n"
         );
     };
-    goes_back(
-        "bad",
-        "stack deploy --atomic --build --profile extra shop",
-        10,
-    );
+    goes_back("bad", "stack deploy --build --profile extra shop", 10);
 
     job.ends("two", "stack deploy --build --profile extra shop", 0, "");
     goes_back("", "stack rollback shop", 0);
@@ -366,7 +366,7 @@ fn a_token_gets_its_own_old_volumes_but_not_those_of_a_removed_stack() {
         "service create --name shop_eu_db --label com.docker.stack.namespace=shop_eu --stop-signal KILL \
          --mount source=shop_eu_data,target=/data localhost/box sleep 999",
     );
-    cluster.skep_ok("node-1", "stack rm shop_eu");
+    cluster.skep_ok("node-1", "service rm shop_eu_db");
 
     for (region, code, text) in [
         ("us", 0, ""),
@@ -401,7 +401,7 @@ fn a_release_has_the_right_result_while_a_node_is_paused_or_drained() {
         job.write("hold", "");
         let node = job.node_of("shop_worker");
         thread::scope(|scope| {
-            scope.spawn(|| job.ends(version, "stack deploy --atomic shop", code, ""));
+            scope.spawn(|| job.ends(version, "stack deploy shop", code, ""));
             cluster.until("the migration runs", || !job.read("log").is_empty());
             job.remove("hold");
             if is_drained {

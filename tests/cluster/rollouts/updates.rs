@@ -67,7 +67,7 @@ fn three_replicas_are_replaced_one_by_one_and_two_run_all_the_time() {
 #[test]
 fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
     let cluster = Cluster::up(SKEP, 1, 1);
-    create(&cluster, "3", &[]);
+    create(&cluster, "3", &["--update-failure-action", "pause"]);
     let bad = ["--args", "exit 3", "--update-order", "start-first"];
     let plan = update(&cluster, "node-1", &["--plan", "--args", "exit 3"]);
     assert_eq!(plan.code, 2, "{}", plan.err);
@@ -86,7 +86,7 @@ fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
     assert_eq!(status.code, 11);
     let back = cluster.attempt("node-1", &["rollout", "undo", "web"]);
     assert_eq!(back.code, 0, "{}", back.err);
-    let action = ["--update-failure-action", "rollback"];
+    let action = ["--update-failure-action", "auto"];
     let rolled = update(&cluster, "node-1", &[&bad[..], &action].concat());
     assert_eq!(rolled.code, 10, "{}", rolled.err);
     let rows = history(&cluster);

@@ -306,7 +306,7 @@ fn invalid_requests_are_refused_with_names_and_numbers() {
         ],
     );
     cluster.until("nothing uses it any more", || {
-        attempt(&["secret", "rm", "db-password"]).code == 0
+        attempt(&["secret", "rm", "--force", "db-password"]).code == 0
     });
     let data = ["--format", "{{.Spec.Data}}"];
     let small = filed(&cluster, &["config", "create", "small"], "welcome");

@@ -318,7 +318,11 @@ fn a_global_update_pauses_without_capacity_and_can_be_resumed() {
     create(
         &cluster,
         "all",
-        &["--mode=global", "--update-monitor=100ms"],
+        &[
+            "--mode=global",
+            "--update-monitor=100ms",
+            "--update-failure-action=pause",
+        ],
     );
     let slip = cluster.skep_output(
         "node-1",

@@ -71,7 +71,7 @@ fn unhealthy(cluster: &Cluster) -> String {
 /// Deploys twice: `web` is untouched for as long as `db` is not well, and follows it then.
 fn follows(cluster: &Cluster, folder: &Folder, why: &str) {
     let before = revision(cluster);
-    let late = folder.stack(cluster, &["deploy", "--timeout", "1s"]);
+    let late = folder.stack(cluster, &["deploy", "--atomic=false", "--timeout", "1s"]);
     assert_eq!(
         (late.code, revision(cluster)),
         (12, before),

@@ -305,8 +305,7 @@ fn a_failed_version_is_rolled_back_or_paused_with_its_exit_code() {
     let back = folder.stack(&cluster, &["deploy"]);
     assert_eq!(back.code, 10, "{back:?}\n{}", cluster.logs());
     assert!(
-        back.err
-            .contains("rolled back: shop_web: revision 2 failed"),
+        back.err.contains("because of shop_web: revision 2 failed"),
         "{back:?}"
     );
     assert_eq!(
@@ -368,7 +367,15 @@ fn a_second_deploy_completes_an_interrupted_one() {
     let file = folder.file();
     let program = Path::new(SKEP).file_name().unwrap().to_str().unwrap();
     let file = file.to_str().unwrap();
-    let line = [program, "stack", "deploy", "-c", file, "shop"];
+    let line = [
+        program,
+        "stack",
+        "deploy",
+        "--atomic=false",
+        "-c",
+        file,
+        "shop",
+    ];
     let mut first = cluster.lab.command("node-1", &line).unwrap();
     let mut first = first
         .stdout(Stdio::null())
@@ -463,7 +470,8 @@ fn a_deploy_reports_a_concurrent_change_in_json_too() {
 
     folder.write(&slow("again"));
     std::thread::scope(|scope| {
-        let watching = scope.spawn(|| folder.stack(&cluster, &["deploy", "--output", "json"]));
+        let watching = scope
+            .spawn(|| folder.stack(&cluster, &["deploy", "--atomic=false", "--output", "json"]));
         cluster.until("the update has started", || {
             let web = cluster.try_list("node-1", &["service", "inspect", "shop_web"]);
             web.is_some_and(|web| web[0]["revision"] == 2)
@@ -569,7 +577,7 @@ fn a_refused_deploy_changes_nothing(cluster: &Cluster) {
         "new: {image: skep/hello, ports: ['8091:80'], platform: linux}",
     ));
     assert_eq!(folder.stack(cluster, &["diff"]).code, 15);
-    let deployed = folder.stack(cluster, &["deploy", "--prune", "-d"]);
+    let deployed = folder.stack(cluster, &["deploy", "--prune", "--atomic=false", "-d"]);
     assert_eq!(deployed.code, 0, "{deployed:?}");
     let diff = folder.stack(cluster, &["diff"]);
     assert_eq!(diff.code, 0, "{diff:?}");

@@ -63,7 +63,7 @@ fn a_volume_of_rclone_follows_its_task_to_another_node() {
     // Neither a missing driver nor options that the plugin refuses stop the task.
     for driver in ["tape", "rclone"] {
         let update = format!(
-            "service update --mount-add source=more,target=/more,volume-driver={driver} db"
+            "service update --update-failure-action pause --mount-add source=more,target=/more,volume-driver={driver} db"
         );
         let refused = cluster.skep_output("node-1", &update);
         let output = format!("{}{}", refused.out, refused.err);

@@ -1,4 +1,4 @@
-//! Worlds in which CI jobs deploy one stack at the same time, while jobs are killed and leaders fail: invariant 39.
+//! Worlds in which CI jobs deploy one stack at the same time, while jobs are killed and leaders fail: invariants 39 and 41.
 //!
 //! The check looks at the specs and the tasks, and takes only the phase from a release.
 
@@ -122,7 +122,7 @@ pub(super) fn run(seed: u64, atomic: bool) -> Result<World, Vec<InvariantViolati
 }
 
 fn version_of(spec: &TaskSpec) -> u64 {
-    spec.force
+    spec.container.labels["version"].parse().unwrap()
 }
 
 impl Job {
@@ -135,7 +135,10 @@ impl Job {
         };
         let mut spec = builders::service_spec(name, 1, builders::task_spec());
         program.install(&mut spec.task, false);
-        spec.task.force = self.version;
+        spec.task
+            .container
+            .labels
+            .insert("version".to_owned(), self.version.to_string());
         spec.task.container.stop_grace = Duration::from_secs(1);
         spec.labels.insert(STACK_LABEL.to_owned(), STACK.to_owned());
 
@@ -168,6 +171,7 @@ impl Job {
                     .map(|name| (*name).to_owned())
                     .collect(),
                 is_migration: *name == MIGRATION,
+                is_optional: false,
             });
         Some(
             self.client
@@ -321,7 +325,7 @@ impl World {
                 kinds[self.rng.index(kinds.len())]
             },
             atomic,
-            failure_action: [FailureAction::Pause, FailureAction::Rollback][self.rng.index(2)],
+            failure_action: [FailureAction::Auto, FailureAction::Rollback][self.rng.index(2)],
             killed_at: if self.rng.in_thousand(250) {
                 self.now + self.rng.below(5000)
             } else {

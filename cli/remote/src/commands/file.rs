@@ -21,9 +21,9 @@ use super::client::Client;
 use super::objects::{for_each, labels};
 use super::rows::{ago, time};
 use super::watch::args::OutputArg;
-use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
-use args::{CreateArgs, FileCommand, RotateArgs};
+use args::{CreateArgs, FileCommand, RemoveArgs, RotateArgs};
 use skep_fs::input;
 
 /// Runs a `skep secret` or `skep config` command.
@@ -264,8 +264,10 @@ async fn inspect(client: &Client, kind: FileKind, args: InspectArgs) -> anyhow::
 }
 
 async fn rm(client: &Client, kind: FileKind, args: RemoveArgs) -> anyhow::Result<ExitCode> {
+    let force = args.force;
     for_each(&args.objects, |reference| async move {
         let message = wire::RemoveFileRequest {
+            force,
             kind: wire(kind),
             reference: reference.clone(),
             ..Default::default()

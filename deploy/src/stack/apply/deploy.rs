@@ -18,13 +18,14 @@ use super::{cluster, dry_run, migrations, scoped, stored};
 use crate::rollout::{RolloutResult, worst};
 use crate::stack::desired::DesiredStack;
 use crate::stack::plan::{FileStep, Plan, plan};
-use crate::stack::{ambiguity, renames};
+use crate::stack::{ambiguity, blanks, renames};
 
 /// The error for `--prune` with a deploy token.
 const PRUNE_DENIED: &str =
     "--prune: a deploy token may not remove services or list the leftover ones; remove the option";
 
-const PRUNE_DEFERRED: &str = "Note: with --atomic, --prune removes services last, so no other service can take their ports, routes or volumes";
+const PRUNE_DEFERRED: &str = "--prune removes services only once the release has succeeded, because a rollback cannot bring \
+                              them back; to remove them first, add --atomic=false";
 
 /// Creates or updates a stack, and returns the worst result of its services. A caller that builds images takes its `turn`
 /// first, so that no other deploy moves their names.
@@ -104,10 +105,13 @@ async fn build_plan(
         present => present?,
     };
     let mut plan = plan(desired, &present)?;
-    migrations::plan_reruns(session.client, &mut plan).await?;
+    migrations::plan_reruns(session.client, &desired.stack, &mut plan).await?;
     let changing = plan.changing();
     for step in plan.files.iter_mut().filter(|step| step.present) {
         step.same = !stored::differs(session.client, step, &changing).await?;
+        if !step.same {
+            blanks::check_file(&desired.blanks, &step.wanted)?;
+        }
     }
     if stage == Stage::Before {
         for warning in ambiguity::warnings(desired, &present) {
@@ -154,7 +158,7 @@ impl<'a> Deploy<'a> {
             self.apply(&turn, changes).await
         });
         let seen = turn.hold(work).await.unwrap_or_else(result_of_failure);
-        Ok(turn.finish(seen, self.release.atomic).await)
+        Ok(turn.finish(seen, self.release.is_atomic()).await)
     }
 
     /// Plans first if it can, so that a deploy which is refused or has nothing to do writes nothing.
@@ -182,7 +186,7 @@ impl<'a> Deploy<'a> {
 
     /// A removed service cannot be rolled back, so the managers prune an atomic release once it has succeeded.
     fn prunes_first(self) -> bool {
-        self.options.prune && !self.release.atomic
+        self.options.prune && !self.release.asks_for_rollback()
     }
 
     async fn plan(self) -> anyhow::Result<Changes> {
@@ -192,11 +196,26 @@ impl<'a> Deploy<'a> {
             options,
             ..
         } = self;
-        let plan = compare(session, desired, self.prunes_first(), Some(options.images)).await;
-        if plan.is_err() && options.prune && self.release.atomic {
-            session.observer.notice(PRUNE_DEFERRED);
+        let prunes_last = options.prune && !self.prunes_first();
+        if prunes_last
+            && let Err(error) = cluster::networks(session.client).await
+            && error.downcast_ref() == Some(&RejectReason::Denied)
+        {
+            return Err(RolloutResult::Refused(PRUNE_DENIED.to_owned()).into());
         }
-        let plan = plan?;
+
+        let images = Some(options.images);
+        let plan = match compare(session, desired, self.prunes_first(), images)
+            .await
+            .map_err(result_of_failure)
+        {
+            Err(RolloutResult::Refused(why))
+                if prunes_last && compare(session, desired, true, images).await.is_ok() =>
+            {
+                return Err(RolloutResult::Refused(format!("{why}; {PRUNE_DEFERRED}")).into());
+            }
+            plan => plan?,
+        };
 
         let mut digests = Digests::for_caller(session.client).await;
         let outdated = outdated_images(session, &plan, options.images, &mut digests, false).await?;
@@ -217,8 +236,7 @@ impl<'a> Deploy<'a> {
 
     async fn apply(self, turn: &Turn<'_>, changes: Changes) -> anyhow::Result<RolloutResult> {
         let session = self.session;
-        let detach = self.options.detach;
-        let images = self.options.images;
+        let (detach, images) = (self.options.detach, self.options.images);
         let prune = self.prunes_first();
         let replan = || {
             Box::pin(build_plan(
@@ -232,7 +250,7 @@ impl<'a> Deploy<'a> {
         let waiting = Waiter {
             session,
             deadline: self.options.deadline,
-            is_atomic: self.release.atomic,
+            is_atomic: self.release.is_atomic() && turn.is_recorded(),
         };
 
         let mut plan = changes.plan;
@@ -242,14 +260,17 @@ impl<'a> Deploy<'a> {
         let renewed: Vec<FileStep> = renewed.cloned().collect();
         let rotated = apply_files(session, &mut plan).await?;
         if !rotated.is_empty() {
-            // The rotation created new service revisions, so plan again.
+            // Services may have been changed meanwhile, and must be updated from their newest revisions.
             plan = replan().await?;
         }
+        plan.rerun_awaited(&(&rotated | &changes.moved));
+
+        let optional = self.desired.optional_services();
         let ordered = OrderedDeploy {
             waiting: &waiting,
             plan: &plan,
             images,
-            renewed: &renewed,
+            optional: &optional,
             rotated: &rotated,
             moved: &changes.moved,
             turn,
@@ -281,6 +302,8 @@ impl<'a> Deploy<'a> {
         }
         // The request is the whole stack: what an earlier deploy asked for may have failed, or still be going on.
         known.extend(changed);
+        // The managers judge the optional services, whose failure must not end the wait for the others.
+        known.retain(|name, _| !optional.contains(name));
         let ends = waiting.all(known.into_values().collect()).await;
         if !touched && ends.iter().all(|end| *end == RolloutResult::NothingToDo) {
             return Ok(RolloutResult::NothingToDo);
@@ -303,8 +326,8 @@ async fn prepare(session: Session<'_>, plan: &mut Plan, prunes: bool) -> anyhow:
     Ok(())
 }
 
-/// Creates secrets and configs, and rotates the existing ones that changed. Returns the names of the services that this
-/// updates.
+/// Creates secrets and configs, and rotates the existing ones that changed. Returns the names of the services that
+/// use those.
 async fn apply_files(session: Session<'_>, plan: &mut Plan) -> anyhow::Result<BTreeSet<String>> {
     let mut updated = BTreeSet::new();
     for step in plan.files.clone().iter().filter(|step| !step.same) {

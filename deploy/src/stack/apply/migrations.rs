@@ -1,5 +1,6 @@
 //! Retries the migrations of a stack. Only a deploy does, so none runs after its deploy has ended.
 
+use std::collections::BTreeSet;
 use std::time::Instant;
 
 use skep_client::{Client, rpc};
@@ -11,16 +12,27 @@ use skep_proto::wire;
 use super::call::rejected;
 use super::cluster::{self, ApplyMode};
 use super::origin::Origin;
-use super::turn::Turn;
+use super::turn::{self, Turn};
 use super::wait::{Waiter, WatchedService};
 use crate::rollout::{RolloutResult, follow};
 use crate::stack::plan::Plan;
 
-/// As many as make any other task count as failing. The database may still be starting.
+/// For `on-failure` without a number: as many as make any other task count as failing.
 const MAX_RETRIES: u32 = 4;
 
-/// Plans another run of each migration whose last run has failed.
-pub(super) async fn plan_reruns(client: &Client, plan: &mut Plan) -> anyhow::Result<()> {
+/// Plans another run of each migration whose last run has failed, or whose data has been restored since.
+pub(super) async fn plan_reruns(
+    client: &Client,
+    stack: &str,
+    plan: &mut Plan,
+) -> anyhow::Result<()> {
+    if plan.migrations.is_empty() {
+        return Ok(());
+    }
+    for name in turn::history(client, stack).await?.outdated_migrations {
+        plan.rerun(&name);
+    }
+
     let existing = plan.services.iter().filter_map(|step| step.present.clone());
     let existing =
         Vec::from_iter(existing.filter(|service| plan.migrations.contains(&service.spec.name)));
@@ -43,6 +55,7 @@ pub(super) async fn plan_reruns(client: &Client, plan: &mut Plan) -> anyhow::Res
             _ => {}
         }
     }
+    plan.rerun_awaited(&BTreeSet::new());
     Ok(())
 }
 
@@ -67,9 +80,11 @@ pub(super) async fn complete(
     watched: &mut WatchedService,
 ) -> anyhow::Result<()> {
     let session = waiter.session;
+    // A failed run may have done half of its work, so only the file can ask for another.
     let retries = match policy.condition {
         RestartCondition::None => 0,
-        _ => policy.max_attempts.unwrap_or(MAX_RETRIES).min(MAX_RETRIES),
+        RestartCondition::OnFailure => policy.max_attempts.unwrap_or(MAX_RETRIES),
+        RestartCondition::Any => policy.max_attempts.unwrap_or(0),
     };
 
     for _ in 0..retries {

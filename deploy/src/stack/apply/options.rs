@@ -22,13 +22,15 @@ pub struct DeployOptions<'a> {
 #[derive(Clone, Debug)]
 pub struct ReleaseOptions {
     /// Roll all services back if one fails.
-    pub atomic: bool,
+    atomic: bool,
     /// Why it is made.
     pub reason: String,
     /// The commit of its files.
     pub commit: String,
     /// The ID of the first release that was begun with these options, for `Turn::resume`.
     pub(super) begun: Arc<OnceLock<Vec<u8>>>,
+    /// Whether the managers have found no working release to return to.
+    pub(super) has_no_fallback: Arc<OnceLock<bool>>,
 }
 
 impl ReleaseOptions {
@@ -39,6 +41,17 @@ impl ReleaseOptions {
             reason,
             commit,
             begun: Arc::default(),
+            has_no_fallback: Arc::default(),
         }
+    }
+
+    /// Whether the user wants a failure to be rolled back.
+    pub(super) fn asks_for_rollback(&self) -> bool {
+        self.atomic
+    }
+
+    /// Whether a failure is rolled back, as far as is known yet.
+    pub fn is_atomic(&self) -> bool {
+        self.atomic && self.has_no_fallback.get() != Some(&true)
     }
 }

@@ -11,18 +11,19 @@ use skep_proto::rollout::RequestKind;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::wire;
 
+use super::call::RejectReason;
 use super::cluster::{self, ApplyMode};
 use super::digests::{Digests, unresolved_name};
 use super::migrations;
-use super::origin::{self, ImageOptions};
+use super::origin::{self, ImageOptions, Origin};
 use super::session::Session;
-use super::stored;
+
 use super::turn::Turn;
 use super::wait::{Waiter, WatchedService};
 use crate::query;
 use crate::rollout::RolloutResult;
 use crate::stack::desired::Condition;
-use crate::stack::plan::{ExistingService, FileStep, Plan, Step};
+use crate::stack::plan::{ExistingService, Plan, Step};
 
 /// The number of services checked concurrently: a manager may have to query a registry for each.
 const CONCURRENCY: usize = 8;
@@ -37,12 +38,12 @@ pub struct OrderedDeploy<'a> {
     pub plan: &'a Plan,
     /// The image resolution options.
     pub images: ImageOptions<'a>,
-    /// The rotated secrets and configs, whose new content the services of [`Plan::in_turn`] do not have yet.
-    pub renewed: &'a [FileStep],
-    /// Names of the services that use them.
+    /// Names of the services that use a secret or config with new content, which they do not have yet.
     pub rotated: &'a BTreeSet<String>,
     /// Names of the services that match their files, but get another image or login.
     pub moved: &'a BTreeSet<String>,
+    /// Names of the services that only optional dependencies name.
+    pub optional: &'a BTreeSet<String>,
     pub turn: &'a Turn<'a>,
     /// Whether only dependencies are waited for.
     pub detach: bool,
@@ -58,8 +59,9 @@ impl OrderedDeploy<'_> {
         &self,
         mut digests: Digests,
     ) -> anyhow::Result<BTreeMap<String, WatchedService>> {
-        let (session, before) = (self.waiting.session, existing_services(self.plan));
-        let mut held = self.plan.in_turn();
+        let before = existing_services(self.plan);
+        // The optional dependencies that have failed.
+        let mut failed = BTreeSet::new();
         // The migrations that this deploy has started, and has not waited for yet.
         let mut started = BTreeMap::new();
         let mut changed = BTreeMap::new();
@@ -70,15 +72,22 @@ impl OrderedDeploy<'_> {
                 continue;
             }
             for needed in self.plan.needed_by(name) {
-                if needed.condition == Condition::Completed
-                    && let Some(policy) = started.remove(&needed.service)
-                    && let Some(watched) = changed.get_mut(&needed.service)
+                let other = &needed.service;
+                let waited = if !needed.is_required && failed.contains(other) {
+                    Ok(())
+                } else if needed.condition == Condition::Completed
+                    && let Some(policy) = started.remove(other)
+                    && let Some(watched) = changed.get_mut(other)
                 {
-                    migrations::complete(self.waiting, self.turn, policy, watched).await?;
-                } else if let Some(there) =
-                    changed.get(&needed.service).or(before.get(&needed.service))
-                {
-                    self.waiting.until(there, needed.condition).await?;
+                    migrations::complete(self.waiting, self.turn, policy, watched).await
+                } else if let Some(there) = changed.get(other).or(before.get(other)) {
+                    self.waiting.until(there, needed.condition).await
+                } else {
+                    Ok(())
+                };
+                if let Err(error) = waited {
+                    self.excuse(error, !needed.is_required)?;
+                    failed.insert(other);
                 }
             }
 
@@ -87,45 +96,80 @@ impl OrderedDeploy<'_> {
             if is_migration {
                 started.insert(name.clone(), &step.wanted.spec.task.restart);
             }
-            let Some(mut watched) = before
-                .get(name)
-                .filter(|_| step.same && !is_migration)
-                .cloned()
-            else {
+            if !step.same || is_migration {
                 changed.insert(name.clone(), self.apply(step, &mut digests).await?);
-                continue;
-            };
-            // A new image must not start with the old content.
-            let run = if rotated {
-                ApplyMode::Change
-            } else {
-                ApplyMode::Look
-            };
-            if moved
-                && let Some(refresh) = Refresh::of(step, self.images)
-                && let Some(response) = refresh.send(session, self.images, &digests, run).await?
-            {
-                session.announce("Updating", "service", name)?;
-                watched.revision = response.revision;
+            } else if let Some(watched) = self.refresh(step, &digests).await? {
+                changed.insert(name.clone(), watched);
             }
-            if rotated && held.contains(&watched.id) {
-                held.retain(|id| *id != watched.id);
-                for file in self.renewed {
-                    stored::renew(session.client, file, &held).await?;
-                }
-                let now = query::service(session.client, &watched.id.to_string()).await?;
-                watched.revision = watched.revision.max(now.asked_for_last());
-            }
-            watched.kind = RequestKind::Change;
-            changed.insert(name.clone(), watched);
         }
 
         for (name, watched) in &mut changed {
-            if let Some(policy) = started.get(name).filter(|_| !self.detach) {
-                migrations::complete(self.waiting, self.turn, policy, watched).await?;
+            if let Some(policy) = started.get(name).filter(|_| !self.detach)
+                && let Err(error) =
+                    migrations::complete(self.waiting, self.turn, policy, watched).await
+            {
+                self.excuse(error, self.optional.contains(name))?;
             }
         }
         Ok(changed)
+    }
+
+    /// Turns the failure of an optional dependency into a warning.
+    fn excuse(&self, error: anyhow::Error, is_optional: bool) -> anyhow::Result<()> {
+        use RolloutResult::{Paused, RolledBack, Stuck, Unschedulable};
+
+        match error.downcast_ref() {
+            Some(Stuck(why) | Paused(why) | RolledBack(why) | Unschedulable(why))
+                if is_optional =>
+            {
+                let observer = self.waiting.session.observer;
+                observer.notice(&format!(
+                    "Warning: going on without an optional dependency: {why}"
+                ));
+                Ok(())
+            }
+            _ => Err(error),
+        }
+    }
+
+    /// Gives a service that matches its files its new image, login and contents, all in one update.
+    async fn refresh(
+        &self,
+        step: &Step,
+        digests: &Digests,
+    ) -> anyhow::Result<Option<WatchedService>> {
+        let session = self.waiting.session;
+        let Some(present) = &step.present else {
+            return Ok(None);
+        };
+        let name = &present.spec.name;
+        let is_rotated = self.rotated.contains(name);
+        let run = if is_rotated {
+            ApplyMode::Change
+        } else {
+            ApplyMode::Look
+        };
+
+        let mut response = None;
+        if self.moved.contains(name)
+            && let Some(refresh) = Refresh::of(step, self.images)
+        {
+            response = refresh.send(session, self.images, digests, run).await?;
+            session.announce("Updating", "service", name)?;
+        }
+        if response.is_none() && is_rotated {
+            response = Some(
+                cluster::update_service(session, present, &present.spec, Origin::default(), run)
+                    .await?,
+            );
+        }
+
+        Ok(response.map(|response| WatchedService {
+            name: name.clone(),
+            id: present.id,
+            revision: response.revision,
+            kind: RequestKind::Change,
+        }))
     }
 
     /// Whether a migration that matches its files gets new tasks, and not only a login.
@@ -300,10 +344,10 @@ impl<'a> Refresh<'a> {
         Some(Self { present, spec })
     }
 
-    /// Returns `None` after a refusal, which is only a warning: an unreachable registry changes nothing.
+    /// Returns `None` if the token may not change the image.
     ///
     /// # Errors
-    /// Fails if no manager responds or the service was changed concurrently.
+    /// Fails if the tag cannot be looked up, no manager responds, or the service was changed concurrently.
     async fn send(
         &self,
         session: Session<'_>,
@@ -314,19 +358,24 @@ impl<'a> Refresh<'a> {
         let mut spec = self.spec.clone();
         digests.pin(&mut spec);
         let origin = origin::of(images, &spec)?;
-        match cluster::update_service(session, self.present, &spec, origin, run).await {
-            Ok(response) => Ok(Some(response)),
-            Err(error) => match error.downcast::<RolloutResult>() {
-                Ok(RolloutResult::Refused(why)) => {
-                    let name = &spec.name;
-                    session.observer.notice(&format!(
-                        "Warning: the image of service {name} is left unchanged: {why}"
-                    ));
-                    Ok(None)
-                }
-                Ok(end) => Err(end.into()),
-                Err(error) => Err(error),
-            },
+        let error = match cluster::update_service(session, self.present, &spec, origin, run).await {
+            Ok(response) => return Ok(Some(response)),
+            Err(error) => error,
+        };
+
+        let name = &spec.name;
+        let is_denied = error.downcast_ref() == Some(&RejectReason::Denied);
+        match error.downcast::<RolloutResult>()? {
+            RolloutResult::Refused(why) if is_denied => {
+                session.observer.notice(&format!("Warning: the image of service {name} is left unchanged: {why}"));
+                Ok(None)
+            }
+            RolloutResult::Refused(why) => Err(RolloutResult::Refused(format!(
+                "cannot tell whether service {name} runs its newest image: {why}; to keep the images whose names have \
+                 not changed, add --resolve-image changed"
+            ))
+            .into()),
+            end => Err(end.into()),
         }
     }
 }

@@ -1,21 +1,28 @@
 //! Removes a stack with its services, secrets, configs and networks.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use futures_util::future::BoxFuture;
+use skep_client::rpc;
+use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::wire;
 
+use super::call::rejected;
 use super::session::Session;
+use super::turn::Turn;
 use super::{cluster, stored};
 use crate::rollout::RolloutResult;
 use crate::stack::desired::NAMESPACE;
+use crate::stack::plan::ExistingObjects;
 
 /// How long to wait for tasks to stop and release their networks: a little more than the longest usual grace period.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Removes `stack`. Unless `detach` is set, waits for its tasks to release its networks.
+/// Removes `stack` in its turn. Unless `detach` is set, waits for its tasks to release its networks.
 ///
 /// # Errors
 /// Fails if the stack does not exist or one of its objects cannot be removed.
@@ -24,35 +31,84 @@ pub fn remove<'a>(
     stack: &'a str,
     detach: bool,
 ) -> BoxFuture<'a, anyhow::Result<()>> {
-    Box::pin(remove_objects(session, stack, detach))
+    Box::pin(async move {
+        let own = objects(session, stack).await?;
+        if own.services.is_empty() && own.networks.is_empty() && own.files.is_empty() {
+            bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
+        }
+
+        let request = wire::BeginReleaseRequest {
+            stack: stack.to_owned(),
+            why: "removal of the stack".to_owned(),
+            atomic: true,
+            prune: true,
+            ..Default::default()
+        };
+        let begun = session
+            .client
+            .call(rpc::BEGIN_RELEASE, &request)
+            .await
+            .map_err(rejected)?;
+        let turn = Turn::of(session, stack, begun.release, None);
+        let release = turn.wait_in_queue().await?;
+
+        let work = async {
+            release
+                .services_left
+                .ok_or(UpgradeNeeded(Feature::Releases))?;
+            remove_services(session, &turn).await?;
+            remove_others(session, objects(session, stack).await?, detach).await
+        };
+        let removed = turn.hold(work).await;
+        turn.cancel().await;
+        removed
+    })
 }
 
-async fn remove_objects(session: Session<'_>, stack: &str, detach: bool) -> anyhow::Result<()> {
-    let client = session.client;
-    let present = cluster::present(client).await?;
-    let label = Some(stack.to_owned());
-    let ours = |labels: &std::collections::BTreeMap<String, String>| {
-        labels.get(NAMESPACE).cloned() == label
+async fn objects(session: Session<'_>, stack: &str) -> anyhow::Result<ExistingObjects> {
+    let is_own = |labels: &BTreeMap<String, String>| {
+        labels.get(NAMESPACE).is_some_and(|label| label == stack)
     };
-    let services: Vec<_> = present
+    let mut present = cluster::present(session.client).await?;
+    present
         .services
-        .iter()
-        .filter(|service| ours(&service.spec.labels))
-        .collect();
-    let networks: Vec<_> = present
+        .retain(|service| is_own(&service.spec.labels));
+    present
         .networks
-        .iter()
-        .filter(|network| ours(&network.spec.labels))
-        .collect();
-    let files = present.files.iter().filter(|file| ours(&file.spec.labels));
-    let files: Vec<_> = files.collect();
-    if services.is_empty() && networks.is_empty() && files.is_empty() {
-        bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
+        .retain(|network| is_own(&network.spec.labels));
+    present.files.retain(|file| is_own(&file.spec.labels));
+    Ok(present)
+}
+
+/// Has the managers remove the services, which they finish even without this client.
+async fn remove_services(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<()> {
+    turn.submit().await?;
+
+    let mut announced = 0;
+    loop {
+        let release = turn.read().await?;
+        for name in release.removed.iter().skip(announced) {
+            session.announce("Removing", "service", name)?;
+        }
+        announced = announced.max(release.removed.len());
+
+        if release.services_left.unwrap_or_default() == 0 {
+            return Ok(());
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    for service in services {
-        session.announce("Removing", "service", &service.spec.name)?;
-        cluster::remove_service(client, &service.id.to_string()).await?;
-    }
+}
+
+async fn remove_others(
+    session: Session<'_>,
+    own: ExistingObjects,
+    detach: bool,
+) -> anyhow::Result<()> {
+    let client = session.client;
+    let ExistingObjects {
+        networks, files, ..
+    } = own;
+
     let mut in_use = None;
     for file in files {
         let (kind, name) = (file.id.kind(), &file.spec.name);

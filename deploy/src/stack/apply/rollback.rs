@@ -3,7 +3,8 @@
 use std::time::Instant;
 
 use futures_util::future::BoxFuture;
-use skep_client::rpc;
+use skep_client::{Client, rpc};
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::wire;
 
 use super::call::{rejected, result_of_failure};
@@ -49,4 +50,26 @@ async fn run(
         .observer
         .notice(&format!("Returning to release {number}"));
     turn.verdict(release, RolloutResult::Converged).await
+}
+
+/// Returns what [`roll_back`] would do.
+///
+/// # Errors
+/// Fails if the rollback would be refused, or no manager responds.
+pub async fn plan_rollback(
+    client: &Client,
+    stack: &str,
+    to: Option<u64>,
+) -> anyhow::Result<wire::RollbackPlan> {
+    let request = wire::ListReleasesRequest {
+        stack: stack.to_owned(),
+        plan_rollback_to: Some(to.unwrap_or(0)),
+    };
+    let response = client
+        .call(rpc::LIST_RELEASES, &request)
+        .await
+        .map_err(rejected)?;
+    Ok(response
+        .rollback_plan
+        .ok_or(UpgradeNeeded(Feature::Rollbacks))?)
 }

@@ -22,7 +22,7 @@ pub async fn compared(
         );
         return Err(RolloutResult::Refused(text).into());
     }
-    super::migrations::plan_reruns(session.client, &mut plan).await?;
+    super::migrations::plan_reruns(session.client, &desired.stack, &mut plan).await?;
 
     let mut kept = Vec::new();
     for step in &mut plan.files {

@@ -64,41 +64,45 @@ pub async fn differs(
     step: &FileStep,
     changing: &[ServiceId],
 ) -> anyhow::Result<bool> {
-    let response = rotate(client, step, changing, DryRun::Only).await?;
+    let response = rotate(client, step, changing, Extent::Compare).await?;
     Ok(!response.unchanged)
 }
 
-/// Rotates an existing secret or config to the desired content. Updates the services that use it, except those in
-/// `changing`, which get it with their own update.
+/// Stores the desired content of an existing secret or config, and returns the names of the services that use it. None is
+/// updated yet, so that each gets all new contents at once. Those in `changing` need not fit the content.
 pub async fn renew(
     client: &Client,
     step: &FileStep,
     changing: &[ServiceId],
 ) -> anyhow::Result<Vec<String>> {
-    Ok(rotate(client, step, changing, DryRun::No).await?.services)
+    Ok(rotate(client, step, changing, Extent::Store)
+        .await?
+        .services)
 }
 
-/// Updates any service that still lacks the new content, and returns whether there was one. A concurrent deploy may
-/// have made the rotation skip it.
+/// Updates any service that still lacks the new content, and returns whether there was one. It may be outside
+/// the files of this deploy.
 pub async fn update_outdated(client: &Client, renewed: &[FileStep]) -> anyhow::Result<bool> {
     let mut updated = false;
     for step in renewed {
-        updated |= !rotate(client, step, &[], DryRun::No).await?.unchanged;
+        updated |= !rotate(client, step, &[], Extent::RollOut).await?.unchanged;
     }
     Ok(updated)
 }
 
+/// How much of a rotation is done.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum DryRun {
-    Only,
-    No,
+enum Extent {
+    Compare,
+    Store,
+    RollOut,
 }
 
 async fn rotate(
     client: &Client,
     step: &FileStep,
     changing: &[ServiceId],
-    run: DryRun,
+    extent: Extent,
 ) -> anyhow::Result<wire::RotateFileAnswer> {
     let message = wire::RotateFileRequest {
         kind: wire::FileKind::from(step.kind).into(),
@@ -108,7 +112,8 @@ async fn rotate(
         labels: Some(wire::FileLabels {
             labels: step.wanted.labels.clone(),
         }),
-        only_try: run == DryRun::Only,
+        only_try: extent == Extent::Compare,
+        only_store: extent == Extent::Store,
         changing: changing.iter().map(|id| id.to_bytes()).collect(),
         ..Default::default()
     };
@@ -123,6 +128,7 @@ pub async fn remove(client: &Client, id: FileId) -> anyhow::Result<()> {
     let message = wire::RemoveFileRequest {
         kind: wire::FileKind::from(id.kind()).into(),
         reference: id.to_string(),
+        force: true,
         ..Default::default()
     };
     client

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
-use skep_client::{Code, RpcError, rpc};
+use skep_client::{Client, Code, RpcError, rpc};
 use skep_proto::wire;
 use skep_proto::wire::{ReleasePhase, ReleaseStep};
 
@@ -31,21 +31,30 @@ pub struct Turn<'a> {
     deadline: Option<Instant>,
 }
 
+/// Returns what the managers know of a stack's releases; nothing if the token may not read that. The plan then gives the
+/// more exact refusal.
+///
+/// # Errors
+/// Fails if no manager responds.
+pub async fn history(client: &Client, stack: &str) -> anyhow::Result<wire::ListReleasesResponse> {
+    let request = wire::ListReleasesRequest {
+        stack: stack.to_owned(),
+        plan_rollback_to: None,
+    };
+    match client.call(rpc::LIST_RELEASES, &request).await {
+        Err(error) if error.code == Code::PermissionDenied => {
+            Ok(wire::ListReleasesResponse::default())
+        }
+        history => history.map_err(rejected),
+    }
+}
+
 /// Returns the number of the stack's last release, unless one is under way or has left the stack in doubt.
 pub(super) async fn settled_release(
     session: Session<'_>,
     stack: &str,
 ) -> anyhow::Result<Option<u64>> {
-    let request = wire::ListReleasesRequest {
-        stack: stack.to_owned(),
-    };
-    let history = match session.client.call(rpc::LIST_RELEASES, &request).await {
-        // The plan gives the more exact refusal.
-        Err(error) if error.code == Code::PermissionDenied => {
-            return Ok(Some(0));
-        }
-        history => history.map_err(rejected)?,
-    };
+    let history = history(session.client, stack).await?;
     let last = history.releases.last();
     let is_in_doubt = last.is_some_and(|last| {
         matches!(
@@ -106,6 +115,7 @@ impl<'a> Turn<'a> {
         release: &ReleaseOptions,
     ) -> anyhow::Result<Self> {
         let migrations = desired.migrations();
+        let optional = desired.optional_services();
         let members = desired.services.iter().map(|service| wire::ReleaseMember {
             name: service.spec.name.clone(),
             depends_on: service
@@ -114,6 +124,7 @@ impl<'a> Turn<'a> {
                 .map(|needed| needed.service.clone())
                 .collect(),
             is_migration: migrations.contains(&service.spec.name),
+            is_optional: optional.contains(&service.spec.name),
         });
         let timeout = options
             .deadline
@@ -123,8 +134,8 @@ impl<'a> Turn<'a> {
             why: release.reason.clone(),
             commit: release.commit.clone(),
             members: members.collect(),
-            atomic: release.atomic,
-            prune: options.prune,
+            atomic: release.asks_for_rollback(),
+            prune: options.prune && release.asks_for_rollback(),
             timeout_ms: timeout.map(wire::millis),
             ..Default::default()
         };
@@ -134,8 +145,23 @@ impl<'a> Turn<'a> {
         release.begun.get_or_init(|| id.clone());
 
         let mut turn = Self::of(session, &desired.stack, id, options.deadline);
-        turn.number = turn.wait_in_queue().await?.number;
+        let started = turn.wait_in_queue().await?;
+        turn.number = started.number;
+        release
+            .has_no_fallback
+            .get_or_init(|| started.has_no_fallback);
         Ok(turn)
+    }
+
+    pub(super) fn is_recorded(&self) -> bool {
+        self.id.is_some()
+    }
+
+    /// Returns the release as it is now.
+    pub(super) async fn read(&self) -> anyhow::Result<wire::Release> {
+        self.advance(ReleaseStep::Unspecified, "", ReleasePhase::Unspecified)
+            .await
+            .map_err(rejected)
     }
 
     /// Whether no other release has come since the one with this number.
@@ -337,6 +363,9 @@ impl<'a> Turn<'a> {
                  anonymous volume; to remove both: skep service rm {name}"
             ));
         }
+        for note in &release.notes {
+            self.session.observer.notice(&format!("Note: {note}"));
+        }
         if release.rollback_to.is_some() || release.phase() == ReleasePhase::RolledBack {
             self.session.observer.notice(DATA_NOTE);
         }
@@ -347,6 +376,16 @@ impl<'a> Turn<'a> {
             ReleasePhase::Succeeded | ReleasePhase::Unchanged => unchanged,
             ReleasePhase::RolledBack => {
                 RolloutResult::RolledBack(format!("the whole stack, because of {error}"))
+            }
+            // Nothing was taken back, so what the client has seen still holds.
+            ReleasePhase::Failed
+                if release.restored.is_empty()
+                    && matches!(
+                        unchanged,
+                        RolloutResult::Paused(_) | RolloutResult::Unschedulable(_)
+                    ) =>
+            {
+                unchanged
             }
             ReleasePhase::Failed => RolloutResult::Stuck(release.error),
             ReleasePhase::Superseded => {

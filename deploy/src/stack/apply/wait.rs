@@ -140,7 +140,7 @@ impl Waiter<'_> {
             end => end,
         };
         let mut explanation = explain(self.session.client, &of.name, &end).await;
-        if self.is_atomic {
+        if self.is_atomic && !matches!(end, RolloutResult::Paused(_)) {
             // The last line advises a rollback by hand.
             explanation.pop();
         }

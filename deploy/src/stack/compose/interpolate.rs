@@ -9,6 +9,7 @@ use skep_proto::limits::VARIABLE_DEPTH;
 
 use super::budget::Budget;
 use super::tree::{Node, Value};
+use crate::stack::blanks::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Returns the value of a variable.
@@ -22,6 +23,8 @@ pub const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 pub struct Findings {
     /// Names of variables that had no value and no default.
     pub missing: BTreeSet<String>,
+    /// The values that lack one of them.
+    pub(in crate::stack) blanks: Vec<Blank>,
     /// Names of variables that had a value.
     pub used: BTreeSet<String>,
     /// Warnings about values that one of Docker's tools reads differently.
@@ -60,7 +63,19 @@ fn below(
                 } else {
                     UnsetInDefault::Kept
                 };
+                let elsewhere = std::mem::take(&mut findings.missing);
                 *text = value(text, known, findings, budget, &node.at, unset)?;
+
+                let missing = std::mem::replace(&mut findings.missing, elsewhere);
+                findings
+                    .blanks
+                    .extend(missing.first().map(|variable| Blank {
+                        at: node.at.clone(),
+                        variable: variable.clone(),
+                        key: path.last().copied().unwrap_or_default().to_owned(),
+                        text: text.clone(),
+                    }));
+                findings.missing.extend(missing);
             }
             Ok(())
         }

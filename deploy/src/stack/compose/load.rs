@@ -5,7 +5,7 @@ mod extend;
 mod include;
 mod select;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +22,7 @@ use super::tags::Tags;
 use super::tree::{Entry, Node, Value};
 use super::variables::EnvFile;
 use super::{keys, merge, parse, project, uninterpolated};
+use crate::stack::blanks::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// A project, normalized to long forms.
@@ -31,6 +32,8 @@ pub struct Project {
     pub(in crate::stack) root: Node,
     /// The variables that secrets and configs take their content from.
     pub(in crate::stack) contents: Contents,
+    /// The values that lack an unset variable.
+    pub(in crate::stack) blanks: Vec<Blank>,
     /// The stack's name: from the request, `COMPOSE_PROJECT_NAME` or the files.
     pub name: Option<String>,
     /// The Compose files that were merged, as the user named them.
@@ -75,6 +78,7 @@ impl Project {
             root,
             contents: Contents::default(),
             name: None,
+            blanks: Vec::new(),
             files: Vec::new(),
             ignored: Vec::new(),
             warnings: Vec::new(),
@@ -143,6 +147,7 @@ impl Project {
             keeps_variables,
             depth: 0,
             budget: Budget::default(),
+            file_blanks: RefCell::default(),
         };
 
         let mut selection = select::files(&mut loader, request)?;
@@ -151,10 +156,8 @@ impl Project {
             && file.documents.is_empty()
         {
             let at = SourceLocation::whole(&file.path.to_string_lossy());
-            return Err(ComposeError::new(
-                &at,
-                "the file is empty; it needs services",
-            ));
+            let message = "the file is empty; it needs services";
+            return Err(ComposeError::new(&at, message));
         }
         if keeps_variables {
             let root = loader.merge(files, &selection.directory, &selection.variables)?;
@@ -178,10 +181,12 @@ impl Project {
             around,
             variables: &selection.variables,
             budget: &loader.budget,
+            blanks: &loader.file_blanks,
         };
         let project = Self {
             root: project::finish(root, &profiles, &service_files, &mut warnings)?,
             contents: loader.contents,
+            blanks: [loader.findings.blanks, loader.file_blanks.take()].concat(),
             name: name.stack,
             files: selection.files,
             ignored: loader.ignored,
@@ -220,6 +225,8 @@ struct Loader<'a> {
     keeps_variables: bool,
     depth: usize,
     budget: Budget,
+    /// Those in environment files; `findings` has the others.
+    file_blanks: RefCell<Vec<Blank>>,
 }
 
 impl Loader<'_> {
@@ -293,6 +300,7 @@ impl Loader<'_> {
                 service: &BTreeMap::new(),
                 earlier: &found,
                 budget: &self.budget,
+                blanks: &self.file_blanks,
             };
             let read = source.dotenv(&decode(&bytes, &shown)?, &mut self.notes)?;
             found.extend(read);

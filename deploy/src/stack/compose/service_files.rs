@@ -1,5 +1,6 @@
 //! Reads the `env_file` and `label_file` of a service into its `environment` and `labels`. Pure.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -8,6 +9,7 @@ use super::budget::Budget;
 use super::input::{ProjectEnv, decode, unreadable};
 use super::tree::{Entry, Map, Node, Value};
 use super::variables::EnvFile;
+use crate::stack::blanks::Blank;
 use crate::stack::location::ComposeError;
 
 /// What reading these files needs.
@@ -18,6 +20,8 @@ pub struct ServiceFiles<'a> {
     pub variables: &'a BTreeMap<String, String>,
     /// The project's budget.
     pub budget: &'a Budget,
+    /// Receives the values that lack an unset variable.
+    pub(in crate::stack) blanks: &'a RefCell<Vec<Blank>>,
 }
 
 impl ServiceFiles<'_> {
@@ -60,6 +64,7 @@ impl ServiceFiles<'_> {
                     service: if is_environment { &own_values } else { &none },
                     earlier: &earlier,
                     budget: self.budget,
+                    blanks: self.blanks,
                 };
                 let Some(content) = self.content(item, source.file, &path)? else {
                     continue;

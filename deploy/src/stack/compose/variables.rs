@@ -3,6 +3,7 @@
 //! [`env_file`] has their syntax. This module interpolates the values, and warns where Compose and `docker stack` differ.
 
 use std::borrow::Cow;
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::env_file;
@@ -10,6 +11,7 @@ use skep_proto::text::without_bom;
 
 use super::budget::{Budget, VALUE};
 use super::interpolate::{Findings, substitute};
+use crate::stack::blanks::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Further warnings about environment files would not be read.
@@ -31,6 +33,8 @@ pub struct EnvFile<'a> {
     pub earlier: &'a BTreeMap<String, String>,
     /// The project's budget.
     pub budget: &'a Budget,
+    /// Receives the values that lack an unset variable.
+    pub(in crate::stack) blanks: &'a RefCell<Vec<Blank>>,
 }
 
 impl EnvFile<'_> {
@@ -185,7 +189,9 @@ impl EnvFile<'_> {
                         warn(warnings, format!("{at}: {name}: {warning}"));
                     }
                     Some(match value.template {
-                        Some(template) => self.interpolated(&template, &own, &at, warnings)?,
+                        Some(template) => {
+                            self.interpolated(name, &template, &own, &at, warnings)?
+                        }
                         None => value.text,
                     })
                 }
@@ -201,6 +207,7 @@ impl EnvFile<'_> {
 
     fn interpolated(
         &self,
+        key: &str,
         text: &str,
         own: &BTreeMap<String, String>,
         at: &SourceLocation,
@@ -215,6 +222,14 @@ impl EnvFile<'_> {
         };
         let mut findings = Findings::default();
         let value = substitute(text, &lookup, &mut findings, self.budget, at)?;
+        self.blanks
+            .borrow_mut()
+            .extend(findings.missing.first().map(|variable| Blank {
+                at: at.clone(),
+                variable: variable.clone(),
+                key: key.to_owned(),
+                text: value.clone(),
+            }));
         for name in findings.missing {
             warn(
                 warnings,

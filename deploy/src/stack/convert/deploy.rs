@@ -38,8 +38,8 @@ pub fn apply(deploy: &Fields<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeE
                 "failure_action",
                 "a rollback cannot be rolled back; it pauses if it fails",
             );
-            spec.rollback.failure_action = FailureAction::Pause;
         }
+        spec.rollback.failure_action = spec.rollback.failure_action.for_rollback();
     }
     if let Some(fields) = deploy.below("restart_policy")? {
         restart(&fields, &mut spec.task)?;

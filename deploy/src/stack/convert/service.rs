@@ -6,7 +6,7 @@ use skep_proto::network::Predefined;
 use skep_proto::port::host_address;
 use skep_proto::spec::{
     EndpointMode, FileUse, Mode, PLATFORM_LABEL, PortSpec, Protocol, PublishMode, RestartCondition,
-    RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig,
+    RestartPolicy, STACK_IMAGE_LABEL, ServiceSpec, TaskSpec, UpdateConfig,
 };
 
 use super::fields::Fields;
@@ -16,8 +16,6 @@ use crate::stack::desired::ServiceKeys;
 use crate::stack::desired::{Condition, Dependency, DesiredService, NAMESPACE};
 use crate::stack::location::ComposeError;
 
-/// The label that records the image as written in the file.
-const IMAGE: &str = "com.docker.stack.image";
 /// Default permission bits of a secret or config.
 const MODE: u32 = 0o444;
 /// The `depends_on` condition that waits for a service to complete.
@@ -111,7 +109,8 @@ fn one(key: &str, fields: &Fields<'_>, names: &Names<'_>) -> Result<DesiredServi
         spec.labels = deploy.table("labels")?.into();
     }
     spec.labels.insert(NAMESPACE.into(), names.stack.to_owned());
-    spec.labels.insert(IMAGE.into(), image.to_owned());
+    spec.labels
+        .insert(STACK_IMAGE_LABEL.into(), image.to_owned());
     old_limits(fields, &mut spec.task)?;
     spec.task.log = container::log(fields)?;
     spec.task.platforms = container::platform(fields)?;
@@ -341,6 +340,7 @@ fn after(fields: &Fields<'_>, names: &Names<'_>) -> Result<Vec<Dependency>, Comp
             condition: item
                 .word("condition", &words)?
                 .unwrap_or(Condition::Started),
+            is_required: item.get("required").is_none() || item.flag("required")?,
         });
     }
     Ok(found)

@@ -76,6 +76,7 @@ pub(in crate::api) fn rolling_renewal(
         labels: Some(spec.labels),
         run: RunMode::Try,
         changing,
+        only_stores: true,
     };
     check_no_held_update(state, file.id, &request)?;
     Ok(renewed(state, file, &request, same))

@@ -37,6 +37,8 @@ fn create(world: &mut World, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
     }
 
     let mut spec = spec(name, "works");
+    // A paused update keeps the tasks that the tests look at.
+    spec.update.failure_action = FailureAction::Pause;
     spec.task.networks = vec![NetworkUse {
         network: BACK,
         aliases: Vec::new(),

@@ -89,6 +89,7 @@ fn paused_update(world: &mut World) {
     create(world, |spec| {
         spec.update.order = UpdateOrder::StartFirst;
         spec.update.progress_deadline = Some(Duration::from_secs(5));
+        spec.update.failure_action = skep_proto::spec::FailureAction::Pause;
     });
     world.set_image("app", "slow");
     world.run(20);

@@ -1,5 +1,7 @@
 //! Judges the new tasks of an update by what the proxies see of them. Pure.
 
+pub(crate) mod errors;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +39,7 @@ pub(crate) struct TaskReport {
     pub(crate) unanswered: u64,
     /// The requests that still wait for their response.
     pub(crate) pending: u64,
+    pub(crate) responses: errors::Responses,
 }
 
 /// Whether a task has accepted a connection on each port of its routes.
@@ -212,7 +215,10 @@ fn time_limit(state: &State, service: &Service) -> Duration {
 
 impl ProxyReports {
     pub(crate) fn trial(&self, state: &State, service: &Service, task: &Task) -> Trial {
-        if let Some(trial) = self.hang(state, service, task) {
+        let objection = self
+            .new_errors(state, service, task)
+            .or_else(|| self.hang(state, service, task));
+        if let Some(trial) = objection {
             return trial;
         }
         let is_judged = is_sampled(state, service, task);

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::level::Feature;
 use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service, Update, UpdateState};
 use skep_proto::spec::FailureAction;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
-use super::{Reversal, SlotTasks, regression, revoked};
+use super::{Reversal, SlotTasks, conversion, regression, revoked};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
@@ -69,7 +70,7 @@ fn failed(
     // The only stopped task that stands for its slot is one that is never started again.
     let interrupted = task.desired > TaskState::Running;
     if interrupted || ended_while_watched(&draft.state, service, task, update) {
-        return Some(attempt::end_of(task));
+        return Some(attempt::end_with_advice(service, task));
     }
     if keeps_crashing(draft, service, task, update) {
         return Some(format!(
@@ -215,17 +216,32 @@ pub(super) fn stop(
     found: Option<&str>,
 ) -> Option<Reversal> {
     let reason = found.unwrap_or("too many new tasks failed");
-    let back = update.state == UpdateState::RollbackStarted;
-    match update.config.failure_action {
+    let action = update.config.failure_action;
+    let goes_back = match action {
         FailureAction::Continue => return None,
-        FailureAction::Rollback if !back => {
-            let Err(why) = roll_back(draft, service, update, reason) else {
-                return Some(Reversal::Back);
-            };
-            pause(draft, service, update, &format!("{reason}; {why}"));
-        }
-        FailureAction::Pause | FailureAction::Rollback => pause(draft, service, update, reason),
+        _ if update.state == UpdateState::RollbackStarted => false,
+        FailureAction::Pause => false,
+        FailureAction::Rollback => true,
+        // The earlier version of a migration would run again.
+        FailureAction::Auto => draft.state.has(Feature::Rollbacks) && !service.spec.runs_once(),
+    };
+    if !goes_back {
+        pause(draft, service, update, reason);
+        return Some(Reversal::No);
     }
+
+    let risk = service
+        .kept(update.from)
+        .filter(|_| action == FailureAction::Auto)
+        .and_then(|target| conversion::rollback_risk(&draft.state, service, &target.spec));
+    let why = match risk {
+        Some(risk) => format!("it is not rolled back, because {risk}"),
+        None => match roll_back(draft, service, update, reason) {
+            Ok(()) => return Some(Reversal::Back),
+            Err(why) => why,
+        },
+    };
+    pause(draft, service, update, &format!("{reason}; {why}"));
     Some(Reversal::No)
 }
 

@@ -84,7 +84,7 @@ pub(super) fn last_rotated(service: &Service) -> BTreeSet<FileId> {
     changed.map(|(file, _)| file).collect()
 }
 
-fn same_image(one: &ServiceSpec, other: &ServiceSpec) -> bool {
+pub(super) fn same_image(one: &ServiceSpec, other: &ServiceSpec) -> bool {
     let [one, other]: [&ImageRef; 2] = [one, other].map(|spec| &spec.task.container.image);
     match (one.digest, other.digest) {
         (Some(one), Some(other)) => one == other,

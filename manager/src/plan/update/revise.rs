@@ -12,7 +12,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rollback_target::{passed_over, served};
-use super::{canary, conflicts, inherit, pre_update_job, start_order};
+use super::{canary, conflicts, inherit, pre_update_job, start_order, version};
 use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
@@ -39,7 +39,7 @@ pub struct Author {
 pub enum RollbackError {
     /// There is no earlier revision.
     #[error(
-        "service \"{service}\" has no revision before {current}: there is nothing to roll back to"
+        "service \"{service}\" has had no other version before revision {current}: there is nothing to roll back to"
     )]
     NoneBefore {
         /// Name of the service.
@@ -90,7 +90,7 @@ pub fn revised(state: &State, old: &Service, spec: ServiceSpec, author: Author) 
     follow(state, old, spec, author, Direction::Forth)
 }
 
-/// `old` as it was at an earlier revision, by default the last one that ran.
+/// `old` with the version of an earlier revision, by default the last other one that ran. Its settings stay.
 ///
 /// # Errors
 /// When that is not kept.
@@ -98,10 +98,36 @@ pub fn rolled_back(
     state: &State,
     old: &Service,
     to: Option<u64>,
-    mut author: Author,
+    author: Author,
+) -> Result<Service, RollbackError> {
+    let target = version::target(state, old, to)?;
+    let spec = version::with_version(state, &old.spec, &target.spec);
+    Ok(return_to(state, old, target, spec, author))
+}
+
+/// `old` with the whole spec of an earlier revision, by default the last one that ran.
+///
+/// # Errors
+/// When that is not kept.
+pub fn reverted(
+    state: &State,
+    old: &Service,
+    to: Option<u64>,
+    author: Author,
 ) -> Result<Service, RollbackError> {
     let target = earlier(old, to)?;
-    let mut spec = target.spec.as_ref().clone();
+    let mut spec = ServiceSpec::clone(&target.spec);
+    version::rebind(state, &mut spec.task);
+    Ok(return_to(state, old, target, spec, author))
+}
+
+fn return_to(
+    state: &State,
+    old: &Service,
+    target: &Revision,
+    mut spec: ServiceSpec,
+    mut author: Author,
+) -> Service {
     let is_stopped = old
         .unfinished()
         .is_some_and(|update| update.state.paused() || !update.failed.is_empty());
@@ -115,7 +141,7 @@ pub fn rolled_back(
     } else {
         Direction::Back
     };
-    Ok(follow(state, old, spec, author, direction))
+    follow(state, old, spec, author, direction)
 }
 
 /// Gives `spec` the rotations since. If the update of `old` has failed and has changed nothing else, its last rotation

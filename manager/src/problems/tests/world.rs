@@ -40,6 +40,7 @@ pub(crate) struct World {
     pub(crate) confirms_encryption: bool,
     pub(crate) images_have_volumes: bool,
     pub(crate) heard: plan::LastHeard,
+    pub(crate) liveness: Liveness,
     pub(crate) proxies: Option<plan::routes::ProxyReports>,
     pub(crate) voters: Voters,
     pub(crate) boot_id: Option<String>,
@@ -70,6 +71,7 @@ impl World {
             confirms_encryption: true,
             images_have_volumes: false,
             heard: plan::LastHeard::default(),
+            liveness: Liveness::default(),
             proxies: None,
             voters: Voters::default(),
             boot_id: None,
@@ -285,7 +287,7 @@ impl World {
     fn decide(&mut self) {
         let (now, wall) = (self.facts.now, self.facts.wall);
         for _ in 0..50 {
-            let mut observed = self.decider.observe(Liveness::default(), now, wall);
+            let mut observed = self.decider.observe(self.liveness.clone(), now, wall);
             observed.unresponsive.clone_from(&self.facts.unresponsive);
             observed.probes.clone_from(&self.facts.probes);
             observed.reached.extend(self.facts.unresponsive.keys());

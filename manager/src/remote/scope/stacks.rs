@@ -14,6 +14,9 @@ impl Bearer<'_> {
         message: wire::ListReleasesRequest,
     ) -> Result<wire::ListReleasesRequest, Status> {
         self.check_stack(&message.stack)?;
+        if message.plan_rollback_to.is_some() {
+            return Err(self.refused("may not roll back a whole stack; create a token that may with: skep token create --stack"));
+        }
         Ok(message)
     }
 
@@ -22,8 +25,8 @@ impl Bearer<'_> {
         message: wire::BeginReleaseRequest,
     ) -> Result<wire::BeginReleaseRequest, Status> {
         self.check_stack(&message.stack)?;
-        if message.atomic || message.rollback_to.is_some() {
-            return Err(self.refused("may not roll back a whole stack; create a token that may with: skep token create --stack"));
+        if message.prune || message.rollback_to.is_some() {
+            return Err(self.refused("may not prune or roll back a whole stack; create a token that may with: skep token create --stack"));
         }
         for member in &message.members {
             self.service(&member.name)?;
@@ -43,7 +46,7 @@ impl Bearer<'_> {
     }
 
     /// Returns the spec to compare `new` with. A token that may change the image of a migration may also let it run once,
-    /// and retry it after a failure.
+    /// and run it again.
     pub(super) fn comparable(&self, old: &Service, new: &mut ServiceSpec) -> ServiceSpec {
         let tasks = || {
             self.state
@@ -65,10 +68,7 @@ impl Bearer<'_> {
         // An older client sends the health check and the restart policy of the file.
         *new = new.to_run_once();
         let mut base = old.spec.to_run_once();
-        if tasks().any(|task| task.status.state.ended() && task.status.state != TaskState::Complete)
-        {
-            base.task.force = new.task.force;
-        }
+        base.task.force = new.task.force;
         base
     }
 }

@@ -15,6 +15,7 @@ use super::RouteCalls;
 use super::table::Table;
 use crate::decision::Output;
 use crate::plan::routes::proxies::RouteFailure;
+use crate::plan::routes::trial::errors::Responses;
 use crate::plan::routes::trial::{Ports, TaskReport, reported_tasks};
 use crate::routes::decide::synced_nodes;
 use crate::routes::{self, ProxyReport};
@@ -274,5 +275,13 @@ fn task_report(sample: &wire::ResponseSample) -> Option<TaskReport> {
         reset: sample.reset,
         unanswered: sample.unanswered,
         pending: sample.pending,
+        responses: Responses {
+            recent: sample.recent_responses,
+            errors: sample.recent_errors,
+            is_unavailable: sample.is_unavailable,
+            check_status: Some(sample.check_status).filter(|status| *status != 0),
+            failed_before: sample.failed_before,
+            check_failed_before: sample.check_failed_before,
+        },
     })
 }

@@ -109,7 +109,18 @@ impl Fixture {
         task: SocketAddr,
         holds: impl Fn(&wire::ResponseSample) -> bool,
     ) -> wire::ResponseSample {
+        self.poll_sample(task, false, holds).await
+    }
+
+    /// With `check`, the proxy also requests the route itself.
+    pub async fn poll_sample(
+        &mut self,
+        task: SocketAddr,
+        check: bool,
+        holds: impl Fn(&wire::ResponseSample) -> bool,
+    ) -> wire::ResponseSample {
         let command = wire::ProxyCommand {
+            check,
             sampled: vec![task.to_string()],
             probe: true,
             ..Default::default()

@@ -221,3 +221,54 @@ async fn the_former_port_of_a_task_gets_no_request_if_the_new_one_works() {
         has(&fixture.get("a/", "").await, "new: get");
     }
 }
+
+/// Starts a task that gives every request this status.
+async fn responding(status: u16) -> std::net::SocketAddr {
+    let (listener, address) = listen().await;
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let mut wire = Wire(tokio::io::BufReader::new(stream));
+            tokio::spawn(async move {
+                if !wire.until("\r\n\r\n").await.is_empty() {
+                    let head = format!(
+                        "HTTP/1.1 {status} X\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
+                    );
+                    wire.send(&head).await;
+                }
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_task_is_compared_with_the_one_that_had_its_route_before() {
+    for (before, after, has_failed) in [(200, 500, false), (401, 503, false), (500, 500, true)] {
+        let mut fixture = Fixture::new().await;
+        let mut samples = Vec::new();
+        for status in [before, after] {
+            let task = responding(status).await;
+            // The old task stops first.
+            fixture.route("http://a", &[]).await;
+            fixture.route("http://a", &[task]).await;
+            fixture
+                .poll_sample(task, true, |sample| sample.check_status != 0)
+                .await;
+            for _ in 0..20 {
+                fixture.get("a/", "").await;
+            }
+            samples.push(fixture.sample_when(task, |_| true).await);
+        }
+
+        let new = samples[1];
+        assert_eq!(
+            (new.check_status, new.is_unavailable),
+            (after.into(), after == 503)
+        );
+        assert_eq!([new.recent_responses, new.recent_errors], [16; 2]);
+        assert_eq!(
+            [new.failed_before, new.check_failed_before],
+            [has_failed; 2]
+        );
+    }
+}

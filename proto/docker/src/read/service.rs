@@ -161,7 +161,7 @@ fn drop_inapplicable(reader: &mut Reader, spec: &mut ServiceSpec) {
         }
     }
     if spec.rollback.failure_action == FailureAction::Rollback {
-        spec.rollback.failure_action = FailureAction::Pause;
+        spec.rollback.failure_action = FailureAction::Auto;
         dropped(
             "/RollbackConfig/FailureAction",
             "a rollback that fails is paused",
@@ -231,9 +231,22 @@ fn update(
         return Ok(());
     };
     let parent = format!("/{key}");
+    let was_default = config.failure_action == FailureAction::Auto;
     config.parallelism = it.parallelism.unwrap_or_default();
     config.delay = reader.duration(&parent, "Delay", it.delay);
-    config.failure_action = named("FailureAction", &it.failure_action, names::FAILURE_ACTIONS)?;
+    let action = named("FailureAction", &it.failure_action, names::FAILURE_ACTIONS)?;
+    let is_default = match action {
+        _ if it.failure_action.is_empty() => true,
+        FailureAction::Pause => key == "RollbackConfig",
+        // A client writes back what it was shown for the default.
+        FailureAction::Rollback => key == "UpdateConfig" && was_default,
+        FailureAction::Auto | FailureAction::Continue => false,
+    };
+    config.failure_action = if is_default {
+        FailureAction::Auto
+    } else {
+        action
+    };
     config.order = named("Order", &it.order, names::ORDERS)?;
     // Clients leave out a monitor of zero, both when it is unset and when they write it back.
     if it.monitor > 0 || !config.monitor.is_zero() {

@@ -289,6 +289,7 @@ impl Generator {
             parallelism: self.0.random(),
             delay: self.duration(),
             failure_action: self.pick(&[
+                FailureAction::Auto,
                 FailureAction::Pause,
                 FailureAction::Continue,
                 FailureAction::Rollback,

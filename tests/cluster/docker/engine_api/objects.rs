@@ -227,7 +227,7 @@ pub fn tools_see_what_docker_shows(swarm: &Swarm) {
     );
     swarm.run("docker rm typo; docker network rm own");
 
-    swarm.run("docker service create -d --name once --restart-condition none skep/hello exit 0");
+    swarm.run("docker service create -d --name once --restart-condition none --update-failure-action pause skep/hello exit 0");
     swarm.until(
         "docker service ps --format '{{.DesiredState}}' once",
         "Shutdown",

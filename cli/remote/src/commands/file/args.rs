@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
+use crate::args::objects::{InspectArgs, ListArgs};
 use crate::args::read;
 use crate::commands::watch::args::WaitArgs;
 
@@ -39,6 +39,17 @@ pub(crate) struct CreateArgs {
     /// Treat the content as a template in this language, expanded for each task.
     #[arg(long, value_name = "DRIVER", value_parser = ["golang"])]
     pub template_driver: Option<String>,
+}
+
+/// Arguments of `rm`.
+#[derive(Args, Debug)]
+pub(crate) struct RemoveArgs {
+    /// IDs, ID prefixes or names.
+    #[arg(required = true, value_name = "OBJECT")]
+    pub objects: Vec<String>,
+    /// Remove it although a rollback would need it.
+    #[arg(long, short)]
+    pub force: bool,
 }
 
 /// Arguments of `rotate`.

@@ -126,7 +126,7 @@ const SAME: &str = r#"
 --log-opt=max-size=1m => --log-opt=max-size=1m => --log-driver=
 --update-parallelism=3 => --update-parallelism=3 => --update-parallelism=1
 --update-delay=3s => --update-delay=3s => --update-delay=0s
---update-failure-action=rollback => --update-failure-action=rollback => --update-failure-action=pause
+--update-failure-action=rollback => --update-failure-action=rollback => --update-failure-action=auto
 --update-monitor=3s => --update-monitor=3s => --update-monitor=5s
 --update-max-failure-ratio=0.5 => --update-max-failure-ratio=0.5 => --update-max-failure-ratio=0
 --update-order=start-first => --update-order=start-first => --update-order=stop-first

@@ -112,7 +112,8 @@ impl Options {
         self.each(&called("parallelism"), other);
         self.time(&called("delay"), Some(*delay), Some(usual.delay));
         match failure_action {
-            FailureAction::Pause => {}
+            FailureAction::Auto => {}
+            FailureAction::Pause => self.put(&called("failure-action"), "pause"),
             FailureAction::Continue => self.put(&called("failure-action"), "continue"),
             FailureAction::Rollback => self.put(&called("failure-action"), "rollback"),
         }

@@ -18,7 +18,7 @@ pub(crate) enum StackCommand {
     Deploy(DeployArgs),
     /// List the last 10 releases of a stack: its deploys and rollbacks.
     History(NamedArgs),
-    /// Return all services of a stack to an earlier release; runs no migration and restores no data.
+    /// Return the tasks of a stack to an earlier release; keeps settings, runs no migration and restores no data.
     Rollback(RollbackArgs),
     /// Show what a deploy would change; exits with 2 if there are changes.
     Diff(DiffArgs),
@@ -53,6 +53,9 @@ pub(crate) struct RollbackArgs {
     /// Release to return to; services that later releases added are removed [default: the last success before the current release].
     #[arg(long, value_name = "RELEASE", value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) to: Option<u64>,
+    /// Show what would change, without changing it; exits with 2 if there are changes.
+    #[arg(long, conflicts_with = "output")]
+    pub(crate) plan: bool,
     /// Reason to record in the stack's history.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
@@ -119,10 +122,11 @@ pub(crate) struct DeployArgs {
     /// Compose file options.
     #[command(flatten)]
     pub files: FileArgs,
-    /// Build the images of services that have a build section, and deploy those.
-    #[arg(long)]
-    pub build: bool,
-    /// Remove services that are no longer in the files.
+    /// Build the images of all services that have a build section, or with false of none [default: those that a deploy has
+    /// built before].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub build: Option<bool>,
+    /// Remove services that are no longer in the files, once the release has succeeded.
     #[arg(long)]
     pub prune: bool,
     /// Image resolution options.
@@ -140,7 +144,8 @@ pub(crate) struct DeployArgs {
     /// Suppress progress output.
     #[arg(long, short)]
     pub quiet: bool,
-    /// Exit with 12 this long after the command started; the rollout continues [default: no timeout].
+    /// Fail this long after the command started. The stack is then rolled back, which is waited for as long again, and at least
+    /// a minute. Without a rollback, the rollout continues and the exit code is 12 [default: no timeout].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
     /// Progress format [default: tty on a terminal, otherwise lines].
@@ -148,11 +153,10 @@ pub(crate) struct DeployArgs {
     pub output: Option<OutputArg>,
     #[command(flatten)]
     pub backups: BackupArgs,
-    /// If a service fails, roll all services back and exit with 10. The managers also roll back after --timeout, or if this
-    /// command is killed before it has updated all services. After --timeout, it waits as long again for the rollback, and at
-    /// least a minute.
-    #[arg(long)]
-    pub atomic: bool,
+    /// If a service fails, roll all services back and exit with 10. With false, the others keep the new version, and --prune
+    /// removes services first [default: true].
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub atomic: Option<bool>,
     /// Reason to record in the stack's history.
     #[arg(long, value_name = "TEXT")]
     pub reason: Option<String>,
@@ -218,7 +222,7 @@ pub(crate) struct RmArgs {
     /// Names of stacks.
     #[arg(required = true, value_name = "STACK")]
     pub stacks: Vec<String>,
-    /// Do not wait until the tasks have stopped; networks that are still in use remain.
+    /// Do not wait until the last tasks have stopped; networks that are still in use remain.
     #[arg(long, short)]
     pub detach: bool,
 }

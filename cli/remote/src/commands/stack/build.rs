@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use skep_client::rpc;
 use skep_deploy::stack::{BuildContext, DesiredStack, ServiceBuild};
 use skep_image::registry::Reference;
-use skep_proto::image::Digest;
+use skep_proto::image::{Digest, built_name};
 use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire;
 
@@ -23,7 +23,11 @@ pub(crate) async fn all(
     quiet: bool,
 ) -> anyhow::Result<()> {
     let (mut built, mut first_services) = (BTreeMap::new(), BTreeMap::new());
-    for build in super::build_order::sorted(builds)? {
+    let mut builds = super::build_order::sorted(builds)?;
+    while !builds.is_empty() {
+        let build = builds.remove(0);
+        let services = take_twins(&mut builds, &build);
+
         let contexts = context_images(client, &wanted.stack, &build).await?;
         let failed = || format!("cannot build service {}", build.service);
         let inputs = open(&build).with_context(failed)?;
@@ -34,7 +38,11 @@ pub(crate) async fn all(
             output::notice(&format!("Building {}", build.image));
         }
         let mut tags = [vec![build.image.clone()], build.tags].concat();
-        tags.extend(private_name(&wanted.stack, &build.service, &build.image));
+        tags.extend(
+            services
+                .iter()
+                .filter_map(|service| private_name(&wanted.stack, service, &build.image)),
+        );
         let args = BuildArgs {
             tags,
             file,
@@ -76,6 +84,27 @@ pub(crate) async fn all(
     for (name, digest) in &built {
         replicate(client, name, *digest, quiet).await?;
     }
+    pin(wanted, &built);
+    Ok(())
+}
+
+/// Removes the builds that equal `build`, and returns their services and its own. Services often share a section through an
+/// anchor, and without the cache a second build would give another image.
+fn take_twins(builds: &mut Vec<ServiceBuild>, build: &ServiceBuild) -> Vec<String> {
+    let twins = builds.extract_if(.., |other| {
+        ServiceBuild {
+            service: build.service.clone(),
+            ..other.clone()
+        } == *build
+    });
+    Vec::from_iter(
+        twins
+            .map(|twin| twin.service)
+            .chain([build.service.clone()]),
+    )
+}
+
+fn pin(wanted: &mut DesiredStack, built: &BTreeMap<String, Digest>) {
     for service in &mut wanted.services {
         let image = &mut service.spec.task.container.image;
         let name = skep_image::familiar(&image.name);
@@ -84,7 +113,6 @@ pub(crate) async fn all(
             (image.name, image.digest) = (name, Some(*digest));
         }
     }
-    Ok(())
 }
 
 /// Returns the Dockerfile and the context of a build.
@@ -103,7 +131,7 @@ pub(super) fn open(build: &ServiceBuild) -> anyhow::Result<context::Inputs> {
 /// the build of another stack may take the first name before this stack is deployed.
 fn private_name(stack: &str, service: &str, image: &str) -> Option<String> {
     let is_default = image.eq_ignore_ascii_case(&format!("{stack}_{service}"));
-    let name = format!("localhost/{stack}/built:{service}");
+    let name = built_name(stack, service);
     // Not every name of a stack may be a part of an image's name.
     let is_valid = Reference::parse(&name).is_ok();
     (is_valid && !is_default).then_some(name)
@@ -153,7 +181,7 @@ pub(crate) fn assume(built: &[String], wanted: &mut DesiredStack) {
             image.name = skep_image::familiar(&image.name);
         }
         output::notice(&format!(
-            "Note: --build builds image {} of service {}; changes to its content are not shown",
+            "Note: a deploy builds image {} of service {}; changes to its content are not shown",
             image.name, service.spec.name
         ));
     }

@@ -1,5 +1,6 @@
 //! `skep stack deploy`, `diff` and `rm`.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -14,7 +15,7 @@ use skep_proto::spec::ServiceSpec;
 
 use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
-use super::{build, cancel, files, hints};
+use super::{build, cancel, files, hints, rebuild};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -25,7 +26,7 @@ use crate::endpoint::TargetOptions;
 use crate::{login, output};
 
 /// The exit code of `--plan` and `diff` if there are changes.
-const WOULD_CHANGE: u8 = 2;
+pub(super) const WOULD_CHANGE: u8 = 2;
 /// Where GitHub, GitLab and Jenkins name the commit of a job.
 const COMMIT_VARIABLES: [&str; 3] = ["GITHUB_SHA", "CI_COMMIT_SHA", "GIT_COMMIT"];
 /// The least time that the rollback of an atomic deploy gets after `--timeout`.
@@ -48,7 +49,7 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         };
         let mode = PreviewMode::Plan {
             builds: args.build,
-            atomic: args.atomic,
+            atomic: args.atomic.unwrap_or(true),
         };
         return show_plan(to, diff_args, mode).await;
     }
@@ -63,7 +64,7 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
 
     let progress = DeployProgress::new(args.quiet, args.output);
     // An invalid stack is rejected without a cluster.
-    let (project, builds) = match files::read_for(&args.files, args.stack.as_deref(), args.build) {
+    let (project, builds) = match before_changes(options, rebuild::load(to, &args)).await {
         Ok(loaded) => loaded,
         Err(error) => {
             return report(
@@ -158,7 +159,7 @@ async fn build_and_release(
 
     // The timeout has started a rollback, and the job has to learn whether that succeeds.
     let later = Instant::now().checked_add(args.timeout.unwrap_or_default().max(MIN_ROLLBACK_WAIT));
-    if release.atomic
+    if release.is_atomic()
         && matches!(end, RolloutResult::TimedOut(_))
         && let Some(turn) = Turn::resume(session, &wanted.stack, release, later)
     {
@@ -176,7 +177,7 @@ fn release_options(args: &DeployArgs) -> ReleaseOptions {
     };
     let reason = args.reason.clone().unwrap_or_default();
     let commit = args.commit.clone().or_else(from_ci).unwrap_or_default();
-    ReleaseOptions::new(args.atomic, reason, commit)
+    ReleaseOptions::new(args.atomic.unwrap_or(true), reason, commit)
 }
 
 /// Runs a step that changes no service within the deadline.
@@ -210,7 +211,7 @@ enum PreviewMode {
     /// `stack diff`, which may run before the images are pushed.
     Diff,
     /// `stack deploy --plan`.
-    Plan { builds: bool, atomic: bool },
+    Plan { builds: Option<bool>, atomic: bool },
 }
 
 /// Prints what would change.
@@ -222,14 +223,14 @@ pub(crate) async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<E
 }
 
 /// Also prints the image tags that now resolve to another digest. A service without `image` can only be
-/// built. With `builds`, every service with a `build` section is.
+/// built.
 async fn show_plan(
     to: &TargetOptions,
     args: DiffArgs,
     mode: PreviewMode,
 ) -> anyhow::Result<ExitCode> {
     let images = image_options(&args.origin);
-    let builds = matches!(mode, PreviewMode::Plan { builds: true, .. });
+
     let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let preview = match files::preview(&args.files, args.stack.as_deref()) {
@@ -249,13 +250,9 @@ async fn show_plan(
     let finish = |end: &RolloutResult| report(&progress, stack, end);
     let differing = async {
         let mut wanted = desired(stack, preview.project, &args.backups)?;
-        let built = preview
-            .built
-            .iter()
-            .filter(|(_, has_image)| builds || !**has_image);
-        let built = Vec::from_iter(built.map(|(name, _)| format!("{stack}_{name}")));
-        build::assume(&built, &mut wanted);
         let client = connect(to).await?;
+        let built = built_services(&client, stack, &preview.built, mode).await?;
+        build::assume(&built, &mut wanted);
         let session = Session {
             client: &client,
             observer: &progress,
@@ -277,9 +274,7 @@ async fn show_plan(
         let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
         plan.services
             .retain(|step| !built.contains(&step.wanted.spec.name));
-        for (old, new) in apply::image_changes(session, &plan, images).await? {
-            add_image_change(&mut lines, old, &new);
-        }
+        add_image_changes(session, &plan, images, mode, &mut lines).await?;
         anyhow::Ok(lines)
     };
     let lines = match differing.await {
@@ -293,6 +288,52 @@ async fn show_plan(
         return finish(&RolloutResult::NothingToDo);
     }
     Ok(ExitCode::from(WOULD_CHANGE))
+}
+
+/// Returns the names of the services whose images a deploy would build.
+async fn built_services(
+    client: &Client,
+    stack: &str,
+    sections: &BTreeMap<String, bool>,
+    mode: PreviewMode,
+) -> anyhow::Result<Vec<String>> {
+    let rebuilt = match mode {
+        PreviewMode::Plan {
+            builds: Some(true), ..
+        } => sections.keys().cloned().collect(),
+        PreviewMode::Plan {
+            builds: Some(false),
+            ..
+        } => BTreeSet::new(),
+        _ => rebuild::services(client, stack, sections).await?,
+    };
+    let built = sections
+        .iter()
+        .filter(|(key, has_image)| !**has_image || rebuilt.contains(*key));
+    Ok(built.map(|(key, _)| format!("{stack}_{key}")).collect())
+}
+
+async fn add_image_changes(
+    session: Session<'_>,
+    plan: &Plan,
+    images: ImageOptions<'_>,
+    mode: PreviewMode,
+    lines: &mut Vec<String>,
+) -> anyhow::Result<()> {
+    match apply::image_changes(session, plan, images)
+        .await
+        .map_err(result_of_failure)
+    {
+        Err(RolloutResult::Refused(why)) if mode == PreviewMode::Diff => {
+            output::notice(&format!("Warning: a deploy would be refused now: {why}"));
+        }
+        changes => {
+            for (old, new) in changes? {
+                add_image_change(lines, old, &new);
+            }
+        }
+    }
+    Ok(())
 }
 
 fn add_image_change(lines: &mut Vec<String>, old: &ServiceSpec, new: &ServiceSpec) {

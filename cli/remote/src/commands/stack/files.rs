@@ -1,10 +1,12 @@
 //! Reads Compose files from this machine.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::Context;
+use parking_lot::Mutex;
 use skep_deploy::stack::{
     DesiredStack, Preview, Project, ProjectEnv, Request, ServiceBuild, convert, load_builds,
     load_preview,
@@ -26,31 +28,48 @@ fn project_env() -> anyhow::Result<ProjectEnv<'static>> {
     })
 }
 
+/// What pipes have given. A project may be loaded twice, and they can be read only once.
+static PIPED: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+
 fn read_file(path: &Path) -> io::Result<Vec<u8>> {
-    if path.file_name().is_some_and(|name| name == "-") {
-        return input::read(io::stdin().lock(), STACK_FILE);
+    let is_stdin = path.file_name().is_some_and(|name| name == "-");
+    if !is_stdin && path.is_file() {
+        return input::file(path, STACK_FILE);
     }
-    input::file(path, STACK_FILE)
+
+    let mut piped = PIPED.lock();
+    if let Some(bytes) = piped.get(path) {
+        return Ok(bytes.clone());
+    }
+    let bytes = if is_stdin {
+        input::read(io::stdin().lock(), STACK_FILE)?
+    } else {
+        input::file(path, STACK_FILE)?
+    };
+    piped.insert(path.to_owned(), bytes.clone());
+    Ok(bytes)
 }
 
-/// Loads the project from the Compose files, and prints its warnings.
-/// With `builds`, also returns the builds of its services.
+/// Loads the project from the Compose files. With `builds`, also returns the builds of its services.
 pub(crate) fn read_for(
     args: &FileArgs,
     stack: Option<&str>,
     builds: bool,
 ) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
     let request = request(args, stack);
-    let (project, builds) = if builds {
-        load_builds(&request, &project_env()?)?
-    } else {
-        (Project::load(&request, &project_env()?)?, Vec::new())
-    };
-    warn(&project.warnings);
-    Ok((project, builds))
+    if builds {
+        return Ok(load_builds(&request, &project_env()?)?);
+    }
+    Ok((Project::load(&request, &project_env()?)?, Vec::new()))
 }
 
-/// Like [`read_for`], for a command that builds nothing.
+/// Returns the project with its `build` sections, if it is valid and has any.
+pub(crate) fn buildable(args: &FileArgs, stack: Option<&str>) -> Option<Preview> {
+    let preview = load_preview(&request(args, stack), &project_env().ok()?).ok()?;
+    (!preview.built.is_empty()).then_some(preview)
+}
+
+/// Loads the project for a command that builds nothing, and prints its warnings.
 pub(crate) fn preview(args: &FileArgs, stack: Option<&str>) -> anyhow::Result<Preview> {
     let preview = load_preview(&request(args, stack), &project_env()?)?;
     warn(&preview.project.warnings);
@@ -82,7 +101,7 @@ fn request(args: &FileArgs, stack: Option<&str>) -> Request {
     }
 }
 
-fn warn(warnings: &[String]) {
+pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
         output::notice(&format!("Warning: {warning}"));
     }

@@ -3,19 +3,23 @@
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
+use anyhow::Context;
 use serde::Serialize;
 use skep_client::rpc;
+use skep_deploy::query;
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{self, Session, result_of_failure};
+use skep_proto::spec::ServiceSpec;
 use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use super::args::{NamedArgs, RollbackArgs};
-use super::deploy::connect;
+use super::deploy::{WOULD_CHANGE, connect};
 use super::display::DeployProgress;
 use crate::commands::client::Client;
 use crate::commands::deadline;
 use crate::commands::rows::{ago, time};
+use crate::commands::service::{NetworkNames, differences};
 use crate::commands::user::current_user;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
@@ -65,6 +69,7 @@ pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<Exi
     let stack = &args.stack;
     let request = wire::ListReleasesRequest {
         stack: stack.clone(),
+        plan_rollback_to: None,
     };
     let releases = client.call(rpc::LIST_RELEASES, &request).await?.releases;
     if releases.is_empty() && apply::services(client, Some(stack)).await?.is_empty() {
@@ -100,6 +105,15 @@ pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<Exi
 pub(super) async fn roll_back(to: &TargetOptions, args: RollbackArgs) -> anyhow::Result<ExitCode> {
     let deadline = deadline::after(args.timeout);
     let progress = DeployProgress::new(args.quiet, args.output);
+    if args.plan {
+        let end = match plan(to, &args).await {
+            Ok(true) => return Ok(ExitCode::from(WOULD_CHANGE)),
+            Ok(false) => RolloutResult::NothingToDo,
+            Err(error) => result_of_failure(error),
+        };
+        return report(&progress, &args.stack, &end);
+    }
+
     let work = async {
         let client = match connect(to).await {
             Ok(client) => client,
@@ -122,10 +136,48 @@ pub(super) async fn roll_back(to: &TargetOptions, args: RollbackArgs) -> anyhow:
 
     let end = deadline::limit(deadline, work).await;
     let end = end.unwrap_or_else(|| RolloutResult::TimedOut(deadline::UNCONFIRMED.to_owned()));
-    let text = match &end {
-        RolloutResult::Converged => "all services have the versions of that release".to_owned(),
+    report(&progress, &args.stack, &end)
+}
+
+fn report(progress: &DeployProgress, stack: &str, end: &RolloutResult) -> anyhow::Result<ExitCode> {
+    let text = match end {
+        RolloutResult::Converged | RolloutResult::NothingToDo => {
+            "all services have the versions of that release".to_owned()
+        }
         end => end.text(),
     };
-    progress.finish(&args.stack, &end, &text)?;
+    progress.finish(stack, end, &text)?;
     Ok(ExitCode::from(end.code()))
+}
+
+/// Prints what a rollback would change, and returns whether there is anything.
+async fn plan(to: &TargetOptions, args: &RollbackArgs) -> anyhow::Result<bool> {
+    let client = connect(to).await?;
+    let plan = apply::plan_rollback(&client, &args.stack, args.to).await?;
+    output::notice(&format!("A rollback returns to release {}", plan.number));
+
+    for (name, revision) in &plan.revisions {
+        let old = query::service(&client, name).await?;
+        let request = wire::RollbackServiceRequest {
+            reference: old.id.to_string(),
+            to: Some(*revision),
+            only_try: true,
+            ..Default::default()
+        };
+        let response = client.call(rpc::ROLLBACK_SERVICE, &request).await?;
+        let new = ServiceSpec::try_from(response.spec.context("the response has no spec")?)?;
+
+        output::line(&format!("~ service {name}"))?;
+        let names = NetworkNames::of(&client, [&*old.spec, &new]).await?;
+        for line in differences(&old.spec, &new, &names) {
+            output::line(&format!("    {line}"))?;
+        }
+        for warning in response.warnings {
+            output::notice(&format!("Warning: {name}: {warning}"));
+        }
+    }
+    for name in &plan.added {
+        output::line(&format!("- service {name}"))?;
+    }
+    Ok(!plan.revisions.is_empty() || !plan.added.is_empty())
 }

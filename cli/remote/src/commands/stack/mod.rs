@@ -9,6 +9,7 @@ mod display;
 mod files;
 mod hints;
 mod history;
+mod rebuild;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;

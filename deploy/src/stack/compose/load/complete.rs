@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::Loader;
+use crate::stack::blanks::Blank;
 use crate::stack::compose::canonical::{PathBase, complete_dependency};
 use crate::stack::compose::tree::{Entry, Map, Node};
 use crate::stack::location::ComposeError;
@@ -102,6 +103,13 @@ fn fill(
             loader.budget.charge(&entry.at, value.len())?;
             loader.findings.used.insert(name.clone());
             entry.node = Node::text(&entry.node.at, value.clone());
+        } else if entry.node.is_null() {
+            loader.findings.blanks.push(Blank {
+                at: entry.at.clone(),
+                variable: name.clone(),
+                key: name.clone(),
+                text: String::new(),
+            });
         }
     }
     Ok(())

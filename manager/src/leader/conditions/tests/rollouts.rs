@@ -4,6 +4,7 @@ use skep_proto::spec::{Mount, MountSource, PortSpec, Propagation, Protocol, Publ
 use skep_proto::task::TaskCondition;
 
 use super::*;
+use crate::plan::routes::trial::errors::Responses;
 use crate::plan::routes::trial::{Ports, TaskReport, Trial};
 use crate::plan::routes::{ProxyReport, ProxyReports};
 
@@ -134,7 +135,7 @@ fn a_new_task_must_listen_if_the_old_one_did() {
     for (has_listened, opens, expected) in [
         (true, false, OutcomeState::Paused),
         (true, true, OutcomeState::Succeeded),
-        (false, false, OutcomeState::Succeeded),
+        (false, false, OutcomeState::InProgress),
     ] {
         let mut world = with_web(starts_first);
         let old = new_task(&world).unwrap();
@@ -471,6 +472,7 @@ fn proxy_reports(
         reset: 0,
         unanswered,
         pending,
+        responses: Default::default(),
     };
     let report = ProxyReport {
         index: u64::MAX,
@@ -560,4 +562,56 @@ fn a_stuck_task_is_listed_and_is_monitored_again_when_it_catches_up() {
     assert!(world.service("web").updating().is_some());
     run_heard(&mut world, 4);
     assert_eq!(verdict(&world), OutcomeState::Succeeded);
+}
+
+#[test]
+fn a_new_service_fails_if_no_task_ever_listens_on_its_published_port() {
+    let mut world = with_web(publish);
+    let task = new_task(&world).unwrap();
+    report_ports(&mut world, &task, true);
+    run_heard(&mut world, 60);
+    assert_eq!(verdict(&world), OutcomeState::InProgress);
+
+    run_heard(&mut world, 600);
+    assert_eq!(verdict(&world), OutcomeState::Failed);
+}
+
+#[test]
+fn a_routed_version_fails_if_it_responds_with_errors_unlike_the_one_before() {
+    let (world, task) = with_routed_update();
+    let fails = |seconds, responses| {
+        let mut reports = proxy_reports(&task, seconds, [1, 0, 0]);
+        let report = Arc::make_mut(reports.nodes.get_mut(&FIRST).unwrap());
+        report.tasks.get_mut(&task.id).unwrap().responses = responses;
+        let trial = reports.trial(&world.state, &world.service("web"), &task);
+        matches!(trial, Trial::Failed(_))
+    };
+    let requests = |errors, failed_before| Responses {
+        recent: 10,
+        errors,
+        failed_before,
+        ..Responses::default()
+    };
+    let check = |status, is_unavailable| Responses {
+        check_status: Some(status),
+        is_unavailable,
+        ..Responses::default()
+    };
+
+    for (seconds, responses, expected) in [
+        (20, requests(9, false), true),
+        (5, requests(9, false), false),
+        (20, requests(9, true), false),
+        (20, requests(2, false), false),
+        (20, check(500, false), true),
+        (20, check(404, false), false),
+        (20, check(503, true), false),
+        (70, check(503, true), true),
+    ] {
+        assert_eq!(
+            fails(seconds, responses),
+            expected,
+            "{seconds} {responses:?}"
+        );
+    }
 }

@@ -99,8 +99,9 @@ fn a_token_sees_only_the_networks_of_its_services() {
 fn only_a_job_may_be_made_to_run_once() {
     for (mode, force, is_allowed) in [
         (Mode::GlobalJob, 0, true),
-        (Mode::GlobalJob, 1, false),
+        (Mode::GlobalJob, 1, true),
         (Mode::Global, 0, false),
+        (Mode::Global, 1, false),
     ] {
         let mut old = ServiceSpec {
             mode,

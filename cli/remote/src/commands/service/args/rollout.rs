@@ -17,7 +17,7 @@ pub(crate) struct RolloutArgs {
     /// Delay between updates [default: 0s].
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub update_delay: Option<Duration>,
-    /// Action when the update fails [default: pause].
+    /// Action when the update fails [default: auto].
     #[arg(long, value_enum, value_name = "ACTION")]
     pub update_failure_action: Option<UpdateActionArg>,
     /// A new task that crashes within this time, or within the delay, has failed [default: 5s].
@@ -101,6 +101,8 @@ fn none_if_zero(deadline: Duration) -> Option<Duration> {
 /// The action when an update fails.
 #[derive(ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UpdateActionArg {
+    /// Roll back, but pause if a new image may have converted the data of the service.
+    Auto,
     /// Stop replacing tasks until the rollout is resumed or undone.
     Pause,
     /// Keep replacing tasks.
@@ -112,6 +114,7 @@ pub(crate) enum UpdateActionArg {
 impl UpdateActionArg {
     fn meant(self) -> FailureAction {
         match self {
+            Self::Auto => FailureAction::Auto,
             Self::Pause => FailureAction::Pause,
             Self::Continue => FailureAction::Continue,
             Self::Rollback => FailureAction::Rollback,
@@ -131,7 +134,7 @@ pub(crate) enum RollbackActionArg {
 impl RollbackActionArg {
     fn meant(self) -> FailureAction {
         match self {
-            Self::Pause => FailureAction::Pause,
+            Self::Pause => FailureAction::Auto,
             Self::Continue => FailureAction::Continue,
         }
     }

@@ -1,0 +1,99 @@
+//! Fails an update whose new task responds mostly with errors, unless the tasks before it did too. Pure.
+
+use std::time::Duration;
+
+use skep_proto::service::Service;
+use skep_proto::spec::HealthTest;
+use skep_proto::task::Task;
+
+use super::{MONITOR_ADVICE, ProxyReports, Trial, is_new_backend, time_limit};
+use crate::plan::update::conversion;
+use crate::state::State;
+
+/// Fewer responses say little about a task.
+const MIN_RESPONSES: u32 = 3;
+/// A program may fail for this long after it listens, as while its database restarts in the same release.
+const ERROR_LIMIT: Duration = Duration::from_secs(15);
+/// A program that says that it is unavailable may be upgrading its data.
+const UPGRADE_LIMIT: Duration = Duration::from_secs(600);
+
+/// What one proxy knows of the responses of a task. `ResponseSample` in `routes.proto` describes the fields.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Responses {
+    pub(crate) recent: u32,
+    pub(crate) errors: u32,
+    pub(crate) is_unavailable: bool,
+    pub(crate) check_status: Option<u32>,
+    pub(crate) failed_before: bool,
+    pub(crate) check_failed_before: bool,
+}
+
+impl ProxyReports {
+    /// Judges a new task that responds with errors. A maximum error rate takes the place of this rule.
+    pub(super) fn new_errors(
+        &self,
+        state: &State,
+        service: &Service,
+        task: &Task,
+    ) -> Option<Trial> {
+        let update = service.updating()?;
+        let reports = self
+            .nodes
+            .values()
+            .filter_map(|report| report.tasks.get(&task.id));
+        let all = Vec::from_iter(reports.map(|report| report.responses));
+
+        let fault = fault(service, &all)?;
+        if service.spec.options().routing.max_error_rate.is_some()
+            || !is_new_backend(state, service, task)
+        {
+            return None;
+        }
+
+        let limit = if !all.iter().any(|responses| responses.is_unavailable) {
+            ERROR_LIMIT
+        } else if conversion::writes_data(state, task) {
+            UPGRADE_LIMIT
+        } else {
+            time_limit(state, service)
+        };
+        let limit = limit.max(update.config.monitor);
+        if self.open_for(task.id)? < limit {
+            return Some(Trial::Unproven);
+        }
+        Some(Trial::Failed(format!(
+            "{fault} after {limit:?}, unlike the version before it; {MONITOR_ADVICE}"
+        )))
+    }
+}
+
+fn fault(service: &Service, all: &[Responses]) -> Option<String> {
+    let sum = |count: fn(&Responses) -> u32| all.iter().map(count).fold(0, u32::saturating_add);
+    let recent = sum(|responses| responses.recent);
+    let errors = sum(|responses| responses.errors);
+    let served = recent.saturating_sub(errors);
+
+    if errors >= MIN_RESPONSES && errors > served {
+        let is_new = !all.iter().any(|responses| responses.failed_before);
+        return is_new
+            .then(|| format!("has failed {errors} of the last {recent} requests of its route"));
+    }
+
+    // Clients and a health check know better than the proxy what to request.
+    let health = service.spec.task.container.health.as_ref();
+    let has_health_check = health
+        .and_then(|health| health.test.as_ref())
+        .is_some_and(|test| *test != HealthTest::None);
+    if served >= MIN_RESPONSES
+        || has_health_check
+        || all.iter().any(|responses| responses.check_failed_before)
+    {
+        return None;
+    }
+
+    let best = all
+        .iter()
+        .filter_map(|responses| responses.check_status)
+        .min()?;
+    (best >= 500).then(|| format!("responds to a request of its route with {best}"))
+}

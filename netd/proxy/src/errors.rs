@@ -1,0 +1,244 @@
+//! Whether a task responds with errors, and whether the tasks before it did. An update fails if only the new ones do.
+//!
+//! A route may have no clients during an update, so the proxy also requests it itself.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use http::header::{HOST, USER_AGENT};
+use http::{Request, StatusCode};
+use hyper::body::Body;
+use parking_lot::Mutex;
+use skep_proto::route::Route;
+
+use crate::backend::{Backend, Target};
+use crate::body::RequestBody;
+
+/// How many responses count. They do not expire, so a route with few clients has a record too.
+const RECENT: u32 = 16;
+/// The pause between the checks of a task that an update waits for.
+const SAMPLED_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for any other task. Its checks end after [`MAX_IDLE_CHECKS`], because it has started by then.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_IDLE_CHECKS: u32 = 30;
+const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
+/// A page is read to its end, so that its server logs no broken connection. A stream is not.
+const MAX_FRAMES: usize = 64;
+
+/// What the earlier tasks of a route have failed.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Baseline {
+    requests: bool,
+    check: bool,
+}
+
+/// What the leader is told about one port of a task.
+pub(crate) struct Summary {
+    pub responses: u32,
+    pub errors: u32,
+    pub is_unavailable: bool,
+    /// 0 if no check has had a response.
+    pub check_status: u16,
+    pub failed_before: bool,
+    pub check_failed_before: bool,
+}
+
+impl Baseline {
+    /// Takes in the tasks that a route has had until now.
+    pub fn update(&mut self, targets: &[Target]) {
+        if targets.is_empty() {
+            return;
+        }
+        let records = || targets.iter().map(|target| &target.backend.sample.errors);
+
+        let responses: u32 = records().map(ErrorRecord::responses).sum();
+        let errors: u32 = records().map(ErrorRecord::errors).sum();
+        self.requests = errors * 2 > responses;
+
+        // Only one task is checked, and it may have gone first.
+        if let Some(best) = records().filter_map(ErrorRecord::check_status).min() {
+            self.check = best >= 500;
+        }
+    }
+}
+
+/// The errors of one task.
+#[derive(Default)]
+pub(crate) struct ErrorRecord {
+    /// A bit for each recent response, set for an error, below one leading bit.
+    recent: AtomicU32,
+    is_unavailable: AtomicBool,
+    check_status: AtomicU16,
+    checks: Mutex<Checks>,
+    baseline: OnceLock<Baseline>,
+}
+
+#[derive(Default)]
+struct Checks {
+    count: u32,
+    is_running: bool,
+    ended: Option<Instant>,
+}
+
+impl ErrorRecord {
+    pub fn record(&self, is_error: bool) {
+        let _ = self.recent.fetch_update(Relaxed, Relaxed, |bits| {
+            let mut next = (bits.max(1) << 1) | u32::from(is_error);
+            if next.ilog2() > RECENT {
+                next = (next & ((1 << RECENT) - 1)) | (1 << RECENT);
+            }
+            (next != bits).then_some(next)
+        });
+    }
+
+    /// Notes the status of a response with 5xx.
+    pub fn note_error(&self, status: StatusCode) {
+        self.is_unavailable
+            .store((502..=504).contains(&status.as_u16()), Relaxed);
+    }
+
+    /// Only the first call counts: later ones would compare the task with itself.
+    pub fn inherit(&self, baseline: Baseline) {
+        self.baseline.get_or_init(|| baseline);
+    }
+
+    fn responses(&self) -> u32 {
+        self.recent.load(Relaxed).max(1).ilog2()
+    }
+
+    fn errors(&self) -> u32 {
+        self.recent.load(Relaxed).max(1).count_ones() - 1
+    }
+
+    fn check_status(&self) -> Option<u16> {
+        Some(self.check_status.load(Relaxed)).filter(|status| *status != 0)
+    }
+
+    pub fn summary(&self) -> Summary {
+        let baseline = self.baseline.get().copied().unwrap_or_default();
+        Summary {
+            responses: self.responses(),
+            errors: self.errors(),
+            is_unavailable: self.is_unavailable.load(Relaxed),
+            check_status: self.check_status.load(Relaxed),
+            failed_before: baseline.requests,
+            check_failed_before: baseline.check,
+        }
+    }
+
+    /// Returns whether a check is due, which the caller then has to end.
+    fn start_check(&self, is_sampled: bool) -> bool {
+        if self.check_status().is_some_and(|status| status < 500) {
+            return false;
+        }
+        let mut checks = self.checks.lock();
+        let interval = if is_sampled {
+            SAMPLED_INTERVAL
+        } else {
+            IDLE_INTERVAL
+        };
+        let is_due = !checks.is_running
+            && (is_sampled || checks.count < MAX_IDLE_CHECKS)
+            && checks.ended.is_none_or(|at| at.elapsed() >= interval);
+
+        checks.is_running |= is_due;
+        checks.count = checks.count.saturating_add(is_due.into());
+        is_due
+    }
+
+    fn note_check(&self, status: StatusCode) {
+        let before = self.check_status.swap(status.as_u16(), Relaxed);
+        if status.is_server_error() {
+            self.note_error(status);
+        } else if before >= 500 || self.is_unavailable.load(Relaxed) {
+            // The program has finished its start, and its errors until now say nothing about it.
+            self.recent.store(0, Relaxed);
+        }
+    }
+}
+
+/// Requests a route from its sampled tasks, and from one of the others, whose response the next version is compared with.
+pub(crate) fn check(
+    route: &Route,
+    targets: &[Target],
+    is_sampled: impl Fn(&Backend) -> bool,
+    device: Option<&str>,
+) {
+    let open = targets.iter().filter(|target| {
+        target.backend.open_for().is_some() && !target.backend.is_fallback.load(Relaxed)
+    });
+    let was_checked = |target: &&Target| target.backend.sample.errors.checks.lock().count > 0;
+    let usual = open
+        .clone()
+        .find(was_checked)
+        .or_else(|| open.clone().next());
+
+    for target in open {
+        let is_sampled = is_sampled(&target.backend);
+        let is_wanted = is_sampled || usual.is_some_and(|usual| std::ptr::eq(usual, target));
+        if !is_wanted || !target.backend.sample.errors.start_check(is_sampled) {
+            continue;
+        }
+
+        let request = request(route, target);
+        let backend = Arc::clone(&target.backend);
+        let device = device.map(str::to_owned);
+        tokio::spawn(async move {
+            let sending = send(&backend, request, device.as_deref());
+            // The manager judges a task that does not respond by the requests of clients.
+            let _ = tokio::time::timeout(CHECK_TIMEOUT, sending).await;
+
+            let mut checks = backend.sample.errors.checks.lock();
+            checks.is_running = false;
+            checks.ended = Some(Instant::now());
+        });
+    }
+}
+
+fn request(route: &Route, target: &Target) -> Option<Request<RequestBody>> {
+    let host = route.host.replacen('*', "www", 1);
+    let scheme = if route.tls.is_some() { "https" } else { "http" };
+    let path = match route.prefix() {
+        prefix if target.strip || prefix.is_empty() => "/",
+        prefix => prefix,
+    };
+
+    let request = if target.backend.endpoint.h2c {
+        Request::get(format!("http://{host}{path}"))
+    } else {
+        Request::get(path).header(HOST, &host)
+    };
+    request
+        .header(USER_AGENT, "skep-check")
+        .header("x-forwarded-host", &host)
+        .header("x-forwarded-proto", scheme)
+        .body(RequestBody::default())
+        .ok()
+}
+
+async fn send(
+    backend: &Backend,
+    request: Option<Request<RequestBody>>,
+    device: Option<&str>,
+) -> Option<()> {
+    let request = request?;
+    let mut connection = backend.connect(device, false).await.ok()?;
+    let Ok(response) = connection.send(request).await else {
+        // A client would get this status.
+        backend.sample.errors.note_check(StatusCode::BAD_GATEWAY);
+        return None;
+    };
+    backend.sample.errors.note_check(response.status());
+
+    let mut body = response.into_body();
+    for _ in 0..MAX_FRAMES {
+        poll_fn(|context| Pin::new(&mut body).poll_frame(context))
+            .await?
+            .ok()?;
+    }
+    Some(())
+}
