@@ -10,7 +10,7 @@ on:
         required: true
 permissions:
   contents: read
-# A second run waits for the first. Where two get through at once all the same, one ends with 14.
+# A second run waits for the first, and a third cancels the one that waits.
 concurrency:
   group: rollout-web
   cancel-in-progress: false

@@ -4,7 +4,10 @@
 name: preview
 on:
   pull_request:
-    types: [opened, reopened, synchronize, closed]
+    types: [opened, reopened, synchronize]
+  # Unlike pull_request, this also runs for a pull request with a conflict. It checks out no code.
+  pull_request_target:
+    types: [closed]
 permissions:
   contents: read
 concurrency: preview-${{ github.event.number }}

@@ -7,7 +7,7 @@ on:
     branches: [main]
 permissions:
   contents: read
-# Keeps the runs in the order of their commits.
+# One run at a time. GitHub promises no order, and an old run can be repeated, so the job checks its commit.
 concurrency: deploy
 env:
   STACK: shop
@@ -29,8 +29,17 @@ jobs:
           echo "$SKEP_SHA256  $RUNNER_TEMP/skep-bin/skep" | sha256sum -c -
           chmod +x "$RUNNER_TEMP/skep-bin/skep"
           echo "$RUNNER_TEMP/skep-bin" >>"$GITHUB_PATH"
+      - name: Check that this commit is the newest
+        run: |
+          if [ -n "$GITHUB_REF_NAME" ]; then
+            newest=$(git ls-remote --exit-code origin "$GITHUB_REF")
+            case $newest in
+              "$GITHUB_SHA"*) ;;
+              *) echo "superseded: $GITHUB_REF_NAME has a newer commit, whose run deploys"; exit 14 ;;
+            esac
+          fi
       - name: Deploy
         env:
           SKEP_TOKEN: ${{ secrets.SKEP_TOKEN }}
         # With exec, skep gets the signal of a cancelled job, and gives its turn up at once.
-        run: exec skep stack deploy --build --atomic --prune --timeout 30m --reason "run $GITHUB_RUN_ID" "$STACK"
+        run: exec skep stack deploy --build --prune --timeout 30m --reason "run $GITHUB_RUN_ID" "$STACK"

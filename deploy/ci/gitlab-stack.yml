@@ -7,7 +7,6 @@
   stage: deploy
   image: alpine:3
   timeout: 40m
-  resource_group: $STACK
   variables:
     # Managers, in the order they are asked.
     SKEP_HOST: tcp://manager-1.example.com,manager-2.example.com,manager-3.example.com
@@ -24,6 +23,7 @@ deploy:
   extends: .skep
   rules:
     - if: $CI_COMMIT_BRANCH == $CI_DEFAULT_BRANCH
+  resource_group: production
   environment: production
   variables:
     STACK: shop
@@ -37,12 +37,13 @@ deploy:
           *) echo "superseded: $CI_COMMIT_BRANCH has a newer commit, whose pipeline deploys"; exit 14 ;;
         esac
       fi
-    - skep stack deploy --build --atomic --prune --timeout 30m --reason "job $CI_JOB_ID" "$STACK"
+    - skep stack deploy --build --prune --timeout 30m --reason "job $CI_JOB_ID" "$STACK"
 
 preview:
   extends: .skep
   rules:
     - if: $CI_MERGE_REQUEST_IID
+  resource_group: preview-$CI_MERGE_REQUEST_IID
   environment:
     name: preview/$CI_MERGE_REQUEST_IID
     url: https://pr-$CI_MERGE_REQUEST_IID.preview.example.com
@@ -59,6 +60,7 @@ remove-preview:
     - if: $CI_MERGE_REQUEST_IID
       when: manual
       allow_failure: true
+  resource_group: preview-$CI_MERGE_REQUEST_IID
   environment:
     name: preview/$CI_MERGE_REQUEST_IID
     action: stop

@@ -329,6 +329,29 @@ fn an_older_gitlab_pipeline_does_not_deploy() {
 }
 
 #[test]
+fn an_older_github_run_deploys_no_stack() {
+    let (_, workflow) = job("github-stack.yml");
+    let steps = &workflow.at("jobs").at("deploy").at("steps").list()[2..];
+    let script = Vec::from_iter(steps.iter().map(|step| step.at("run").text())).join("\n");
+    let variables = [
+        ("GITHUB_REF_NAME", "main"),
+        ("GITHUB_SHA", "aaaa"),
+        ("STACK", "shop"),
+    ];
+    let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
+
+    for (newest, code) in [("aaaa", 0), ("bbbb", 14)] {
+        let runner = Runner::new();
+        runner.program("git", &format!("echo '{newest} refs/heads/main'"));
+        let output = runner.run(&["sh", "-ec", &script], &variables, 0);
+        assert_eq!(
+            (output.status.code(), runner.calls().is_empty()),
+            (Some(code), code != 0)
+        );
+    }
+}
+
+#[test]
 fn the_script_exits_with_the_skep_exit_code() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/ci/rollout.sh");
     let script = path.to_str().unwrap();
@@ -393,6 +416,7 @@ fn the_stack_jobs_check_the_client_and_exit_with_its_code() {
                 ("STACK", "pr-7"),
                 ("RUNNER_TEMP", "."),
                 ("GITHUB_PATH", "path"),
+                ("GITHUB_REF_NAME", ""),
                 ("CI_COMMIT_BRANCH", ""),
             ];
             let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
