@@ -48,10 +48,7 @@ fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
     let legacy = firewall::has_legacy_filter();
     let rules = firewall::read(&[control, data_path]);
     let incoming = incoming::judge(&rules, legacy, control, data_path);
-    let outdated = rules.as_ref().ok().and_then(ufw::outdated);
-    let mut all = vec![firewall::judge(rules, legacy), incoming];
-    all.extend(outdated);
-    all
+    vec![firewall::judge(rules, legacy), incoming]
 }
 
 #[cfg(test)]

@@ -17,6 +17,8 @@ use super::membership::Membership;
 
 /// The time allowed for a new manager to become a Raft member.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Turning encryption on takes two heartbeats and a handshake.
+const ENCRYPTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Sends the join request to each manager in turn.
 ///
@@ -70,7 +72,15 @@ where
 {
     let mut errors = Vec::new();
     for manager in managers {
-        match asking(*manager).await {
+        let start = tokio::time::Instant::now();
+        let mut result = asking(*manager).await;
+        // The manager has waited for the nodes to turn encryption on, and they are not done yet.
+        while matches!(&result, Err(IdentityFault::Refused(status)) if status.code() == Code::Aborted)
+            && start.elapsed() < ENCRYPTION_TIMEOUT
+        {
+            result = asking(*manager).await;
+        }
+        match result {
             Ok(joined) => return Ok(joined),
             Err(IdentityFault::Refused(status)) if status.code() == Code::PermissionDenied => {
                 bail!("{}", status.message())

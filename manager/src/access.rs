@@ -115,7 +115,7 @@ impl<'a> Access<'a> {
                 .iter()
                 .any(|route| route.secrets().any(|name| *name == file.spec.name))
         };
-        self.owns(&file.spec.labels)
+        self.owns_file(file)
             || self.allows(&Reach::new(file.id.kind().into(), &file.spec.name))
             || self
                 .state

@@ -9,6 +9,7 @@ mod causes;
 mod cluster;
 mod data;
 mod encryption;
+mod firewall;
 mod jobs;
 pub(crate) mod kind;
 mod memory;

@@ -8,7 +8,7 @@ use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
 use skep_proto::service::Service;
-use skep_proto::spec::{Mount, MountSource, STACK_LABEL, ServiceSpec};
+use skep_proto::spec::{LogDriver, Mount, MountSource, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
@@ -105,6 +105,8 @@ pub(crate) fn job(
     }
     if let Some(client) = client {
         client.write(&mut container.labels);
+        // The output may be a dump or a secret, and of any size. It is for the client alone.
+        job.task.log = Some(LogDriver::none());
     }
 
     let warnings = protect_data(state, service, &mut job);
@@ -351,6 +353,18 @@ mod tests {
                     reached.ended()
                 );
             }
+        }
+    }
+
+    #[test]
+    fn only_a_detached_run_has_a_log() {
+        let service = builders::service(ServiceId::new(1), database());
+        for (client, expected) in [
+            (None, None),
+            (Some(RunClient::Output), Some(LogDriver::none())),
+        ] {
+            let (run, _) = job(&State::default(), &service, client, 1);
+            assert_eq!(run.task.log, expected);
         }
     }
 

@@ -12,6 +12,7 @@ mod server;
 
 pub use directory::Directory;
 pub(crate) use directory::StoredDirectory;
+pub(crate) use directory::scope_of;
 pub(crate) use forward::{Forwarder, Upstream};
 pub(crate) use handover::Handover;
 pub(crate) use server::{Resolver, serve};

@@ -18,7 +18,7 @@ mod linux;
 mod neighbour;
 mod netns;
 mod nft;
-mod nft_dump;
+pub(crate) mod nft_dump;
 mod nft_expr;
 mod packet;
 mod partition;

@@ -68,7 +68,7 @@ use crate::kernel::{Kernel, KernelError};
 use crate::names::{Ns, task_ns};
 use crate::nft::Edit;
 use crate::plan::{self, host};
-use crate::ports::publish::{NodePort, add_local};
+use crate::ports::publish::{NodePort, add_filtered, add_local};
 use crate::reconcile::{AttachedTask, Inner, Netd};
 use crate::rules::{self, BalanceKey, NodeRules, ProgrammedTable};
 use crate::step::{NamespaceSnapshot, Step};
@@ -146,9 +146,7 @@ impl<K: Kernel> Netd<K> {
             let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, &attached.record);
             let inherited = self.take_dns_sockets(task);
             let is_new = inherited.is_empty();
-            // The names of its links are in a network of their own.
-            let links = task.is_standalone().then(|| NetworkId::new(task.bits()));
-            let names = scope.iter().copied().chain(links).collect();
+            let names = crate::dns::scope_of(task, scope);
             let served = crate::dns::serve(kernel, &ns, names, directory, upstream, inherited);
             attached.resolver = served.await?;
             if let Some(resolver) = attached.resolver.as_ref().filter(|_| is_new) {
@@ -223,10 +221,17 @@ impl<K: Kernel> Netd<K> {
     }
 
     async fn try_program_node(&self, inner: &mut Inner, view: &View) -> Result<(), KernelError> {
+        // Afterwards `repair` keeps it current.
+        if inner.node.is_none() && inner.node_rules(view).subnets().next().is_some() {
+            inner.has_firewall = self.kernel.rules(&Ns::Host).await?.foreign_input;
+        }
         let mut rules = inner.node_rules(view);
         let is_led = |port: &PortView| !inner.of_others.contains(&NodePort::of(port));
         let mut next = backends::of_ports(view, is_led);
         add_local(&mut next, &inner.tasks);
+        if rules.has_firewall {
+            add_filtered(&mut next.balanced, view, &inner.tasks);
+        }
         inner.add_container_addresses(&mut next.balanced, view);
         let peers = view.nodes.iter().map(|node| node.address);
         let vnis = inner.networks.values().map(|goal| goal.tunnel.vni);
@@ -251,6 +256,12 @@ impl<K: Kernel> Netd<K> {
                 )
             });
         let is_rewrite = had.is_none();
+        // Before the rules that send packets through it.
+        if is_rewrite && rules.has_firewall {
+            let mut steps = host::admission_steps(&rules, &self.kernel.look(&Ns::Host).await?);
+            steps.extend(host::admission_settings());
+            self.kernel.run(&Ns::Host, steps).await?;
+        }
         let whole = || rules::node(&rules, &next.balanced);
         let ranges: Vec<Ipv4Net> = rules.subnets().map(|(_, range)| range).collect();
         let programmed = self.program_table(
@@ -297,7 +308,9 @@ impl<K: Kernel> Netd<K> {
     ) -> Vec<Step> {
         let gateway = inner.gateway.filter(|_| rules.ingress.is_some());
         let gateway = gateway.map(|(gateway, _)| gateway.address.addr());
-        host::route_steps(rules, gateway, seen)
+        let mut steps = host::admission_steps(rules, seen);
+        steps.extend(host::route_steps(rules, gateway, seen));
+        steps
     }
 }
 
@@ -325,6 +338,7 @@ impl Inner {
             }),
             ipv6_underlay: self.address.is_some_and(|address| address.is_ipv6()),
             restricted_forwarding: restricted.then(|| self.underlay.bridges.clone()),
+            has_firewall: routes && self.has_firewall,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Kernel objects, their names and the operations on them, as plain values.
 
+pub(crate) mod input_rules;
 pub mod names;
 pub mod nft;
 pub mod ruleset;

@@ -178,6 +178,8 @@ pub(crate) struct Inner {
     pub(crate) peers: Vec<IpAddr>,
     /// Who enabled IP forwarding; `None` until the node needs it.
     pub(crate) forwarding: Option<EnabledBy>,
+    /// Whether another program filters incoming packets.
+    pub(crate) has_firewall: bool,
     pub(crate) checks: Checks,
     pub(crate) encryption: Encryption,
     pub(crate) applied: AppliedPolicy,

@@ -2,6 +2,7 @@
 //!
 //! Pure. A table is written in full at first and when its structure changes, and incrementally otherwise.
 
+pub(crate) mod admission;
 mod balance;
 pub(crate) mod expressions;
 pub(crate) mod gateway;

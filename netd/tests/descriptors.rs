@@ -11,6 +11,7 @@ use skep_proto::view::{PortView, View};
 
 fn port(service: u128, published: u16) -> PortView {
     PortView {
+        filtered: true,
         service: ServiceId::new(service),
         protocol: Protocol::Udp,
         published,

@@ -12,7 +12,7 @@ const NAMES: &str = "reference references name service stack job node host targe
 /// The fields whose messages are searched too.
 const NESTED: &str = "spec start source directory image options";
 const ENUMS: &str = "kind action step rotate availability role";
-const FLAGS: &str = "force rotate privileged suspended enabled disable detach atomic prune";
+const FLAGS: &str = "force rotate privileged suspended enabled disable detach drill atomic prune";
 const NUMBERS: &str = "port rollback_to replicas";
 const PREVIEWS: &str = "only_try dry_run";
 const MAX_DEPTH: usize = 2;

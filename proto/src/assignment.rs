@@ -167,4 +167,6 @@ pub struct Report {
     pub network: Option<NetworkHealth>,
     /// The tasks whose use of their mounts has changed. Managers commit this before the statuses.
     pub data: Vec<(TaskId, TaskData)>,
+    /// The ports that this node's firewall closes, if changed.
+    pub firewall: Option<crate::firewall::InputFilter>,
 }

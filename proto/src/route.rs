@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
+use crate::conceal::HIDDEN;
 use crate::unit;
 pub use access::AccessRecord;
 pub use options::{ForwardAuth, Header, Redirect, RouteOptions, field, split_list};
@@ -28,6 +29,8 @@ pub const DEFAULT_CERTIFICATE: &str = "*";
 /// Covers the default drain time, the default stop grace period and a start.
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const MAX_DURATION: Duration = Duration::from_secs(3600);
+/// The options whose value may be a credential.
+const SENSITIVE_OPTIONS: [&str; 3] = ["auth-user", "request-header", "response-header"];
 /// No public CA issues certificates below these.
 const PRIVATE_DOMAINS: [&str; 6] = [
     ".internal",
@@ -171,6 +174,22 @@ impl Route {
         };
         self.auth.iter_mut().chain(chain).chain(key)
     }
+}
+
+/// Returns the value of the label without what may be a credential: headers, password hashes, and addresses with a query.
+pub(crate) fn concealed(text: &str) -> String {
+    if Route::list(text).is_err() {
+        return HIDDEN.to_owned();
+    }
+    let field = |field: &str| match field.trim().split_once('=') {
+        Some((key, value)) if SENSITIVE_OPTIONS.contains(&key) || value.contains(['?', '@']) => {
+            format!("{key}={HIDDEN}")
+        }
+        _ => field.to_owned(),
+    };
+    let route =
+        |route: &str| Vec::from_iter(options::split(route, ',').into_iter().map(field)).join(",");
+    Vec::from_iter(split_list(text).into_iter().map(route)).join(";")
 }
 
 impl FromStr for Route {

@@ -285,6 +285,16 @@ pub struct LogDriver {
     pub options: BTreeMap<String, String>,
 }
 
+impl LogDriver {
+    /// Returns the driver that discards the output.
+    pub fn none() -> Self {
+        Self {
+            name: "none".to_owned(),
+            options: BTreeMap::new(),
+        }
+    }
+}
+
 /// A network a task is attached to.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetworkUse {

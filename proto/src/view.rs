@@ -134,6 +134,8 @@ pub struct ServiceView {
     pub aliases: Vec<String>,
     /// Its VIP on this network.
     pub vip: Option<Ipv4Addr>,
+    /// The stack that it belongs to; empty for none. Its tasks find the names of that stack first.
+    pub stack: String,
 }
 
 /// A published port.
@@ -151,4 +153,6 @@ pub struct PortView {
     pub mode: PublishMode,
     /// The only host address at which the port is open.
     pub address: Option<IpAddr>,
+    /// Whether the input rules of the node's firewall apply to it. They do not to a port from before an upgrade.
+    pub filtered: bool,
 }

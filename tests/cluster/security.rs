@@ -7,3 +7,4 @@ pub mod roots;
 pub mod secrets;
 mod stack_tokens;
 pub mod tokens;
+mod values;

@@ -188,7 +188,7 @@ async fn the_leader_reports_current_and_former_members() {
     assert!(belongs(asking.node).await);
 }
 
-/// A worker that joined when its machine had the address 192.0.2.9.
+/// A worker that joined when its machine had the address 172.16.2.9.
 async fn from_elsewhere(manager: &SingleManager) -> Identity {
     let req = wire::JoinTokensRequest {
         request: request(),
@@ -201,7 +201,7 @@ async fn from_elsewhere(manager: &SingleManager) -> Identity {
         secret: token.secret.to_vec(),
         csr: key.csr,
         hostname: "one".into(),
-        address: Some(vec![192, 0, 2, 9]),
+        address: Some(vec![172, 16, 2, 9]),
         port: 2377,
         level: skep_proto::level::KNOWN,
         request: request(),
@@ -228,7 +228,7 @@ async fn a_worker_is_reached_at_its_new_address() {
     let identity = from_elsewhere(&single).await;
     let channel = channel::connect(single.address, Some(Role::Manager), &identity);
     let mut leader = DispatchClient::new(channel.await.expect("a connection"));
-    for (moved, address) in [(false, "192.0.2.9"), (true, "127.0.0.1")] {
+    for (moved, address) in [(false, "172.16.2.9"), (true, "127.0.0.1")] {
         let description = NodeDescription {
             hostname: "one".into(),
             ..NodeDescription::default()
@@ -257,7 +257,7 @@ async fn a_worker_is_reached_at_its_new_address() {
         assign(&mut user, "one", Role::Manager).await.is_ok()
     })
     .await;
-    renewed(&single, &worker, Some("192.0.2.9:2377")).await;
+    renewed(&single, &worker, Some("172.16.2.9:2377")).await;
     let manager = node(&mut user, "one").await.manager.expect("a number");
     assert_eq!(manager.address.to_string(), "127.0.0.1:2377");
 }

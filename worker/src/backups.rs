@@ -15,6 +15,7 @@ mod capture;
 mod dump;
 mod holes;
 mod images;
+mod keys;
 mod listeners;
 mod local;
 mod metadata;
@@ -188,7 +189,8 @@ impl Backups {
         if entry.service.is_empty() {
             let image_errors = images::save(self, &repository, cluster, &entry).await?;
             repository.activity.enter("saving the cluster's state");
-            let mut response = repository.save_state(entry, request.cluster_state).await?;
+            let saved = repository.save_state(entry, request.cluster_state, request.seal_state);
+            let mut response = saved.await?;
             response.image_errors = image_errors;
             return Ok(response);
         }

@@ -133,6 +133,10 @@ pub fn summary(container: wire::ContainerEntry, access: Access) -> Result<Contai
     keep_only(&mut details["NetworkSettings"], &["Networks"]);
     let (image, digest) = image_of(&container);
     let command = (access == Access::Full).then(|| container.command.join(" "));
+    let mut labels = container.labels.clone();
+    if access == Access::Discovery {
+        skep_proto::conceal::own_labels(&mut labels);
+    }
     Ok(ContainerSummary {
         names: [format!("/{}", container.name)],
         image: image.to_owned(),
@@ -146,7 +150,7 @@ pub fn summary(container: wire::ContainerEntry, access: Access) -> Result<Contai
         host: details["HostConfig"].take(),
         network: details["NetworkSettings"].take(),
         mounts: details["Mounts"].take(),
-        labels: container.labels,
+        labels,
         id: container_id::for_docker(&container.id),
     })
 }

@@ -2,13 +2,13 @@
 //! that is not listed here is left out.
 
 use serde_json::Value;
+use skep_proto::conceal;
 
 use crate::access::Access;
 
 /// The allowed keys of the objects with each name. An object is named by its key, or by what follows a colon. `*` allows
-/// every key of a map. An object that has no line is shown empty.
+/// every key of a map. An object that has no line is shown empty, except for labels.
 const FIELDS: &[(&str, &str)] = &[
-    ("Labels", "*"),
     ("Version", "Index"),
     // Services and tasks.
     (
@@ -95,6 +95,12 @@ pub fn restrict(access: Access, name: &str, value: &mut Value) {
     match value {
         _ if access == Access::Full => {}
         Value::Array(items) => items.iter_mut().for_each(|it| restrict(access, name, it)),
+        Value::Object(labels) if name == "Labels" => {
+            for (label, value) in labels {
+                let shown = conceal::own_label(label, value.as_str().unwrap_or_default());
+                *value = shown.into_owned().into();
+            }
+        }
         Value::Object(fields) => {
             let allowed = FIELDS.iter().find(|it| it.0 == name).map_or("", |it| it.1);
             fields.retain(|key, field| {
@@ -124,12 +130,12 @@ mod tests {
     #[test]
     fn a_field_that_is_not_listed_is_hidden_at_any_depth() {
         let mut shown = json!({
-            "Path": "secret", "Image": { "New": "secret" }, "Config": { "Labels": { "a": "b" } },
+            "Path": "secret", "Image": { "New": "secret" }, "Config": { "Labels": { "a": "b", "skep.backup-dump": "secret" } },
             "NetworkSettings": { "Networks": { "front": { "Aliases": ["web"], "DriverOpts": "secret" } } },
         });
         restrict(Access::Discovery, "Container", &mut shown);
         let expected = json!({
-            "Image": {}, "Config": { "Labels": { "a": "b" } },
+            "Image": {}, "Config": { "Labels": { "a": "b", "skep.backup-dump": "(hidden)" } },
             "NetworkSettings": { "Networks": { "front": { "Aliases": ["web"] } } },
         });
         assert_eq!(shown, expected);

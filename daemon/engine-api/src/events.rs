@@ -169,6 +169,7 @@ struct Subscription {
 impl Subscription {
     async fn send(&self, mut message: Message) {
         if self.access == Access::Discovery {
+            skep_proto::conceal::own_labels(&mut message.attributes);
             match (message.kind.as_str(), message.action.as_str()) {
                 ("container", "commit") => drop(message.attributes.remove("comment")),
                 ("container", action) if action.starts_with("exec_") => {

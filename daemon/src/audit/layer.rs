@@ -39,7 +39,8 @@ const UNRECORDED: [&str; 6] = [
 /// The length of gRPC's prefix of a message.
 const PREFIX: usize = 5;
 /// Calls that a word of their request turns into another action: the method, the start of the word, and that action.
-const VARIANTS: [(&str, &str, &str); 2] = [
+const VARIANTS: [(&str, &str, &str); 3] = [
+    ("/StartRestore", "drill=true", "drill-restore"),
     ("/AdvanceTurn", "step=cancel", "end-turn"),
     ("/BeginRelease", "rollback_to=", "rollback-stack"),
 ];
@@ -288,6 +289,19 @@ mod tests {
                 action_of("/skep.v2.Stacks/BeginRelease", request.encode_to_vec()),
                 expected
             );
+        }
+    }
+
+    #[test]
+    fn a_restore_drill_has_its_own_action() {
+        let path = "/skep.v2.Backups/StartRestore";
+        for (drill, expected) in [(true, Some("drill-restore")), (false, None)] {
+            let request = wire::StartRestoreRequest {
+                drill,
+                ..Default::default()
+            };
+            let subject = Subject::of(path, &request.encode_to_vec());
+            assert_eq!(variant(path, &subject), expected);
         }
     }
 

@@ -7,7 +7,7 @@ use skep_proto::host_problem::{HostProblem, HostProblems};
 
 use super::finding::State;
 use super::machine::MIN_FREE_BYTES;
-use super::{firewall, incoming, overlay, syscalls, ufw};
+use super::{firewall, incoming, overlay, syscalls};
 
 /// Returns why no container can start on this machine, if so.
 pub(crate) fn of_containers(data_root: &Path) -> Option<String> {
@@ -31,7 +31,6 @@ fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {
     let asked = ports.map_or_else(Vec::new, |(control, data_path)| vec![control, data_path]);
     let rules = firewall::read(&asked).ok()?;
     let forwarding = blocked_forwarding(&rules).map(|(found, _)| found);
-    let forwarding = forwarding.or_else(|| ufw::outdated(&rules).map(|it| it.found));
     let incoming = ports.and_then(|(control, data_path)| {
         let (chain, found) = incoming::blocked(&rules, control, data_path)?;
         // A warning that a correct firewall cannot clear would teach users to ignore it.

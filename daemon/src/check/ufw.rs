@@ -1,14 +1,9 @@
-//! The rules that let the traffic of containers pass ufw, and open only the published ports that ufw allows.
+//! The rules that let the traffic of containers pass ufw.
 //!
-//! A connection to a published port is forwarded after its destination was rewritten, so ufw's rules for incoming
-//! connections never see it. Each is therefore repeated for the connection's original destination.
+//! ufw's rules for incoming connections decide about the first packet to a published port, which is then forwarded from an
+//! interface of skep. Only the ports from before an upgrade skip those rules, so for them each is repeated for forwarding.
 
-use std::fs;
-
-use skep_netd::firewall::{Program, programs};
-
-use super::finding::Finding;
-use super::firewall::{Rules, fix_command};
+use super::firewall::Rules;
 
 /// ufw's file for rules of other programs. It is loaded at boot and by `ufw reload`.
 pub(super) const AFTER_RULES: &str = "/etc/ufw/after.rules";
@@ -18,26 +13,15 @@ const BEGIN: &str = "# BEGIN skep: written by skep check --fix\n";
 const END: &str = "# END skep\n";
 const EGRESS: &str = "-A ufw-after-forward -i skep+ -j ACCEPT";
 const PUBLISHED: &str = "-A ufw-after-forward -o skep+ -m conntrack --ctstate DNAT";
-
-/// Returns a finding if ufw's rules have changed since the fix repeated them.
-pub(super) fn outdated(rules: &Rules) -> Option<Finding> {
-    if !programs(rules).contains(&Program::Ufw) {
-        return None;
-    }
-    let after = fs::read_to_string(AFTER_RULES).ok()?;
-    let expected = block(&fs::read_to_string(USER_RULES).ok()?, rules);
-    (after.contains(BEGIN) && !after.contains(&expected)).then(|| {
-        Finding::degraded(
-            "ufw",
-            "ufw's rules have changed since skep check --fix, and published ports still follow the earlier ones",
-            fix_command(),
-        )
-    })
-}
+/// The further packets of an admitted connection that has had no reply yet.
+const ADMITTED: &str =
+    "-A ufw-after-forward -o skep+ -m conntrack --ctstate DNAT --ctstatus CONFIRMED -j ACCEPT";
+/// For `ufw default deny outgoing`: the node sends that first packet to itself.
+const OWN: &str = "-A ufw-after-output -o skep+ -j ACCEPT";
 
 /// Returns skep's part of [`AFTER_RULES`], for the text of [`USER_RULES`].
 pub(super) fn block(user_rules: &str, rules: &Rules) -> String {
-    let mut lines = vec!["*filter".to_owned(), EGRESS.to_owned()];
+    let mut lines = Vec::from(["*filter", EGRESS, ADMITTED, OWN].map(str::to_owned));
     let incoming = user_rules.lines();
     let incoming = incoming.filter_map(|it| it.strip_prefix("-A ufw-user-input "));
     lines.extend(incoming.flat_map(for_published_ports));
@@ -152,7 +136,9 @@ mod tests {
         );
         assert_eq!(
             second,
-            format!("*filter\nCOMMIT\n\n{BEGIN}*filter\n{EGRESS}\nCOMMIT\n{END}# mine\n")
+            format!(
+                "*filter\nCOMMIT\n\n{BEGIN}*filter\n{EGRESS}\n{ADMITTED}\n{OWN}\nCOMMIT\n{END}# mine\n"
+            )
         );
     }
 }

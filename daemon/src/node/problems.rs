@@ -1,8 +1,9 @@
 //! Checks this machine while the daemon runs, and tells the managers of its problems.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use skep_proto::firewall::InputFilter;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_runtime::cgroup::GuardSettings;
 use tokio::task::spawn_blocking;
@@ -17,6 +18,34 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CONTAINERS_PERIOD: u64 = 10;
 /// So is reading the firewall, which a machine without a problem does only once in this many checks.
 const HEALTHY_PERIOD: u64 = 5;
+
+/// A read of the firewall's input rules is followed by a pause of this many times its duration.
+const FIREWALL_REST: u32 = 200;
+/// A read may also have been slow because the machine is busy.
+const MAX_FIREWALL_REST: Duration = Duration::from_secs(10);
+
+/// The ports that the firewall closes. A deploy that follows a change of the rules should know of it, so they are read at
+/// each check unless they are many.
+#[derive(Default)]
+struct FirewallWatch {
+    filter: InputFilter,
+    rests_until: Option<Instant>,
+}
+
+impl FirewallWatch {
+    async fn refresh(&mut self) {
+        let start = Instant::now();
+        if self.rests_until.is_some_and(|until| start < until) {
+            return;
+        }
+        // Rules that cannot be read, as during a reload, leave what is known.
+        if let Ok(Ok(filter)) = spawn_blocking(skep_netd::firewall::input_filter).await {
+            self.filter = filter;
+        }
+        let rest = start.elapsed().saturating_mul(FIREWALL_REST);
+        self.rests_until = start.checked_add(rest.min(MAX_FIREWALL_REST));
+    }
+}
 
 impl Node {
     /// Finds out whether containers can start. Managers must know that before they assign a task.
@@ -34,6 +63,7 @@ impl Node {
     pub(crate) async fn watch_machine(self: Arc<Self>, guard: GuardSettings) {
         let memory = self.guard_memory(guard);
         let mut previous: Option<HostProblems> = None;
+        let mut firewall = FirewallWatch::default();
         for round in 1_u64.. {
             let is_healthy = previous.as_ref().is_some_and(HostProblems::is_empty)
                 && self.problems.borrow().is_empty();
@@ -63,7 +93,9 @@ impl Node {
             if unable.is_some() && round.is_multiple_of(CONTAINERS_PERIOD) {
                 self.check_containers().await;
             }
+            firewall.refresh().await;
             if let Some(worker) = self.phase.lock().await.worker() {
+                worker.set_firewall(firewall.filter.clone());
                 worker.set_problems(self.problems.borrow().clone());
                 worker.set_memory_pressure(memory.borrow().clone());
             }

@@ -88,8 +88,9 @@ impl Node {
         let active = active.take_part(membership.clone(), &credentials, Some(vault), listener);
         let active = wait_until_leader(active.await?).await?;
         membership.save(&self.config.data_root)?;
+        let outcome = made(&active, &membership);
         *phase = Phase::Active(Box::new(active));
-        Ok(made(&cluster, &membership))
+        outcome
     }
 
     /// Makes this manager the only one, keeping its state and containers. If given, `advertise` becomes its address, on
@@ -170,12 +171,7 @@ impl Node {
         let active = active.await?;
         let active = wait_until_leader(active).await?;
         recovery::remove_staging(&directory)?;
-        let state = active.manager.as_ref().map(Manager::state);
-        let cluster = state.as_ref().and_then(|state| state.cluster());
-        let made = made(
-            cluster.context("the manager's state contains no cluster")?,
-            &membership,
-        );
+        let made = made(&active, &membership)?;
         Ok((active, made))
     }
 }
@@ -221,14 +217,18 @@ fn new_node(cluster: &Cluster, raft: RaftId) -> anyhow::Result<(NodeId, Credenti
     Ok((node, credentials))
 }
 
-fn made(cluster: &Cluster, membership: &Membership) -> InitOutcome {
+/// Reads the join tokens from the running manager, because a recovery may have replaced them.
+fn made(active: &Active, membership: &Membership) -> anyhow::Result<InitOutcome> {
+    let state = active.manager.as_ref().map(Manager::state);
+    let cluster = state.as_ref().and_then(|state| state.cluster());
+    let cluster = cluster.context("the manager's state contains no cluster")?;
     let token = |secret| JoinToken::new(&cluster.authority.certificate, secret).to_string();
-    InitOutcome {
+    Ok(InitOutcome {
         node: membership.node,
         cluster: membership.cluster,
         worker_token: token(cluster.tokens.worker),
         manager_token: token(cluster.tokens.manager),
         advertise: membership.advertise,
         unlock: cluster.unlock.clone(),
-    }
+    })
 }

@@ -210,7 +210,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let rows = tasks.iter().take(MAX_TASKS);
     Ok(to_value(views::ServiceDetails {
         service: summary(&service, counts),
-        labels: service.spec.labels.to_map(),
+        labels: skep_proto::conceal::settings(&service.spec).labels.to_map(),
         rollout: service.update.as_ref().map(|update| views::Rollout {
             state: update.state.to_string(),
             message: update.message.clone(),

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 
+use skep_proto::conceal;
 use skep_proto::spec::{Mode, Mount, MountSource, ServiceSpec};
 
 use crate::views;
@@ -81,7 +82,13 @@ fn values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
         show(&format!("Mount {}", mount.target), source(mount) + access);
     }
     for (name, value) in &spec.labels {
-        show(&format!("Label {name}"), value.clone());
+        let is_public = conceal::label(name, value) == *value;
+        let kind = if is_public {
+            Value::Shown
+        } else {
+            Value::Hidden
+        };
+        all.insert(format!("Label {name}"), kind(value.clone()));
     }
     all
 }
@@ -201,11 +208,14 @@ mod tests {
         new.task.container.env = vec!["A=hunter2".into()];
         new.task.container.args = vec!["-phunter2".into()];
         new.task.limits.memory = Some(64 << 20);
+        new.labels
+            .insert("skep.backup-dump".into(), "dump -phunter2".into());
         assert_eq!(
             changes(&old, &new),
             [
                 "Command changed",
                 "Image: web:1 \u{2192} web:2",
+                "Label skep.backup-dump added",
                 "Memory limit added: 64 MiB",
                 "Variable A changed",
                 "Variable B removed"

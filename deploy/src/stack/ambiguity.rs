@@ -1,9 +1,23 @@
-//! Finds the names of a stack that also lead to other services on a shared network. Pure.
-
-use std::collections::BTreeSet;
+//! Refuses a stack in which the name of one of its services would lead to another stack. Pure.
+//!
+//! A task finds the names of its own stack first, but only on the networks that it is attached to.
 
 use super::desired::{DesiredService, DesiredStack, NAMESPACE};
 use super::plan::ExistingObjects;
+
+/// A service that would reach another stack by the name of a service of its own.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "the name {name} is ambiguous for {client}: on network {network} it leads to {other}, because {client} shares no network \
+     with {own}; attach both to one network, or rename {own}"
+)]
+pub(super) struct AmbiguousName {
+    name: String,
+    client: String,
+    network: String,
+    other: String,
+    own: String,
+}
 
 fn aliases<'a>(service: &'a DesiredService, network: &str) -> Option<&'a Vec<String>> {
     service
@@ -13,65 +27,54 @@ fn aliases<'a>(service: &'a DesiredService, network: &str) -> Option<&'a Vec<Str
         .map(|(_, aliases)| aliases)
 }
 
-/// Returns a warning for each such name that a service of the stack does not find on one of the stack's own networks first.
-pub(super) fn warnings(desired: &DesiredStack, present: &ExistingObjects) -> BTreeSet<String> {
-    let is_foreign = |owner: Option<&String>| owner != Some(&desired.stack);
-    let shared = Vec::from_iter(
-        present
-            .networks
-            .iter()
-            .filter(|network| is_foreign(network.spec.labels.get(NAMESPACE))),
-    );
-    let finds_own = |client: &DesiredService, name: &String| {
-        let mut own = client
-            .networks
-            .iter()
-            .filter(|(own, _)| shared.iter().all(|network| network.spec.name != *own));
-        own.any(|(network, _)| {
-            desired
-                .services
-                .iter()
-                .filter_map(|service| aliases(service, network))
-                .any(|names| names.contains(name))
-        })
-    };
+/// Returns a service of the stack that has `name`, unless `client` finds one on its networks.
+fn out_of_reach<'a>(
+    desired: &'a DesiredStack,
+    client: &DesiredService,
+    name: &String,
+) -> Option<&'a DesiredService> {
+    let mut found = None;
+    for service in &desired.services {
+        for (network, names) in &service.networks {
+            if !names.contains(name) {
+                continue;
+            }
+            if aliases(client, network).is_some() {
+                return None;
+            }
+            found = Some(service);
+        }
+    }
+    found
+}
 
-    let mut warnings = BTreeSet::new();
-    for network in &shared {
-        let clients = Vec::from_iter(
-            desired
-                .services
-                .iter()
-                .filter(|service| aliases(service, &network.spec.name).is_some()),
-        );
-        let others = present
-            .services
-            .iter()
-            .filter(|other| !clients.is_empty() && is_foreign(other.spec.labels.get(NAMESPACE)));
-        for other in others.map(|other| &other.spec) {
-            let attached = other
-                .task
-                .networks
-                .iter()
-                .filter(|used| used.network == network.id);
-            for name in attached.flat_map(|used| used.aliases.iter().chain([&other.name])) {
-                let has_name = |service: &&DesiredService| {
-                    service
-                        .networks
-                        .iter()
-                        .any(|(_, aliases)| aliases.contains(name))
-                };
-                if let Some(own) = desired.services.iter().find(has_name)
-                    && let Some(client) = clients.iter().find(|client| !finds_own(client, name))
-                {
-                    warnings.insert(format!(
-                        "the name {name} is ambiguous for {}: on network {} it leads to {}; use the name {}, or a network of \
-                         this stack",
-                        client.spec.name, network.spec.name, other.name, own.spec.name
-                    ));
+pub(super) fn check(
+    desired: &DesiredStack,
+    present: &ExistingObjects,
+) -> Result<(), Box<AmbiguousName>> {
+    let others = present.services.iter().map(|other| &other.spec);
+    for other in others.filter(|other| other.labels.get(NAMESPACE) != Some(&desired.stack)) {
+        for used in &other.task.networks {
+            let mut networks = present.networks.iter();
+            let Some(network) = networks.find(|network| network.id == used.network) else {
+                continue;
+            };
+            let network = &network.spec.name;
+            let clients = desired.services.iter();
+            for client in clients.filter(|client| aliases(client, network).is_some()) {
+                for name in used.aliases.iter().chain([&other.name]) {
+                    if let Some(own) = out_of_reach(desired, client, name) {
+                        return Err(Box::new(AmbiguousName {
+                            name: name.clone(),
+                            client: client.spec.name.clone(),
+                            network: network.clone(),
+                            other: other.name.clone(),
+                            own: own.spec.name.clone(),
+                        }));
+                    }
                 }
             }
         }
     }
-    warnings
+    Ok(())
 }

@@ -1,5 +1,6 @@
 //! Decides by its name whether a volume, an image or a DNS name belongs to a token's stacks. Pure.
 
+use skep_proto::file::{File, FileKind};
 use skep_proto::glob;
 use skep_proto::ids::ServiceId;
 use skep_proto::image::{BUILT_IN, Digest, ImageRef, familiar};
@@ -40,6 +41,37 @@ impl Access<'_> {
             .filter_map(|(end, _)| name.get(..end));
         let longest = prefixes.find(|stack| self.covers(stack) || self.is_stack(stack));
         longest.is_some_and(|stack| self.covers(stack))
+    }
+
+    /// Whether it may use a secret or config. One that an administrator has created has no stack label, and belongs to
+    /// the stack in its name, unless something outside that stack uses it.
+    pub(super) fn owns_file(&self, file: &File) -> bool {
+        let name = file.spec.name.as_str();
+        if !self.is_limited() || file.spec.labels.contains_key(STACK_LABEL) {
+            return self.owns(&file.spec.labels);
+        }
+        self.owns_name(name)
+            && self
+                .state
+                .users_of_file(file.id)
+                .all(|user| self.sees(user))
+            && !(file.id.kind() == FileKind::Secret && self.is_in_other_settings(name))
+    }
+
+    /// Whether the settings of the cluster, or the routes of another stack, name a secret.
+    fn is_in_other_settings(&self, name: &str) -> bool {
+        let state = self.state;
+        let backups = state.backup_settings().into_iter();
+        let others = state.routed().filter(|(service, _)| !self.sees(service));
+        let mut routes = others.flat_map(|(_, routes)| routes.iter());
+        backups
+            .flat_map(|settings| settings.secrets())
+            .any(|secret| secret == name)
+            || state
+                .route_settings()
+                .secrets()
+                .any(|secret| secret == name)
+            || routes.any(|route| route.secrets().any(|secret| secret == name))
     }
 
     fn is_stack(&self, name: &str) -> bool {

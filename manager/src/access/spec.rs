@@ -169,7 +169,7 @@ impl Survey<'_> {
     fn file(&mut self, kind: FileKind, name: &str, file: Option<&File>) {
         if !file.map_or_else(
             || self.access.owns_name(name),
-            |file| self.access.owns(&file.spec.labels),
+            |file| self.access.owns_file(file),
         ) {
             self.found.insert(Reach::new(
                 kind.into(),

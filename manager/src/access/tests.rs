@@ -357,3 +357,32 @@ fn a_grant_needs_stacks_and_known_kinds() {
         );
     }
 }
+
+#[test]
+fn a_secret_without_a_stack_label_belongs_to_the_stack_in_its_name() {
+    let state = cluster(&[]);
+    let access = Access::of(&state, ACTOR).unwrap();
+    for (name, stack, is_seen) in [
+        ("shop_pw", None, true),
+        ("shop_pw", Some("blog"), false),
+        ("shop_eu_pw", None, false),
+        ("pw", None, false),
+    ] {
+        let labels = stack.map(|stack| (STACK_LABEL.to_owned(), stack.to_owned()));
+        let file = File {
+            id: SecretId::new(1).into(),
+            spec: skep_proto::file::FileSpec {
+                name: name.to_owned(),
+                labels: labels.into_iter().collect(),
+                template: false,
+            },
+            version: 1,
+            created: WallTime::default(),
+            updated: WallTime::default(),
+            revisions: Vec::new(),
+        };
+        assert_eq!(access.sees_file(&file), is_seen, "{name}");
+        // It is an administrator's, so the token cannot change it.
+        assert!(access.check_owner(name, &file.spec.labels).is_err());
+    }
+}

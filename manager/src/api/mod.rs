@@ -14,6 +14,7 @@ mod event_filter;
 mod events;
 mod files;
 mod files_rpc;
+mod firewall;
 mod history;
 mod image_copies;
 mod images;
@@ -240,6 +241,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Tokens/ListTokens", Permission::Read),
     ("/skep.v1.Tokens/GetToken", Permission::Read),
     ("/skep.v1.Tokens/RemoveToken", Permission::Admin),
+    ("/skep.v1.Tokens/ReadmitToken", Permission::Admin),
     // A deploy token needs a right of its own for this.
     ("/skep.v1.Streams/Logs", Permission::ReadOrDeploy),
     ("/skep.v1.Streams/Usage", Permission::Read),

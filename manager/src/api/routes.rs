@@ -19,6 +19,7 @@ use tonic::{Request, Response, Status};
 use super::{Control, retry_on_conflict};
 use crate::actor;
 use crate::plan::routes::sites;
+use crate::plan::routes::traefik::with_options;
 use crate::raft_store::wall_time;
 use crate::routes::{self, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
@@ -96,8 +97,15 @@ impl Routing for Control {
         let change = |state: &State| {
             let old = state.route_settings();
             let new = Settings::clone(old)
-                .with(&message.settings)
+                .with(&with_options(state, &message.settings))
                 .map_err(Status::invalid_argument)?;
+            // A manager of the previous release would refuse the stored setting.
+            let is_upgraded = self.cluster(state)?.feature_level >= skep_proto::level::KNOWN;
+            if !is_upgraded && !new.entrypoint_options.is_empty() {
+                return Err(Status::failed_precondition(
+                    "the options of Traefik's entrypoints need skep 0.5.0 on all managers; run `skep swarm upgrade`",
+                ));
+            }
             secrets::check_settings(state, &new).map_err(Status::invalid_argument)?;
             let listens = new.reads_traefik() || state.routed().any(|(_, it)| !it.is_empty());
             if listens {

@@ -82,6 +82,9 @@ impl wire::control_server::Control for Control {
         let mut warnings = super::warnings::of_new(&self.store.stale(), &spec);
         let (id, unresolved) = self.create(request, spec, image, author).await?;
         warnings.extend(unresolved);
+        if let Some(service) = self.store.stale().service(id) {
+            warnings.extend(self.blocked_ports(&service.spec));
+        }
         Ok(Response::new(wire::CreateServiceAnswer {
             id: id.to_bytes(),
             warnings,
@@ -112,6 +115,9 @@ impl wire::control_server::Control for Control {
         let mut changed = self.update(req, spec, image, how).await?;
         let kept = super::warnings::of_count(requested, &changed.service.spec);
         changed.warnings.extend(kept);
+        changed
+            .warnings
+            .extend(self.blocked_ports(&changed.service.spec));
         Ok(Response::new(show::changed(&changed)))
     }
 
@@ -492,7 +498,11 @@ impl wire::control_server::Control for Control {
     ) -> RpcResult<wire::ClusterEntry> {
         let message = request.into_inner();
         let request = request_id(&message.request)?;
+        let filters_ports = message.host_firewall;
         let settings = Settings::try_from(message).map_err(|error| errors::malformed(&error))?;
+        if filters_ports {
+            self.filter_all_ports().await?;
+        }
         let cluster = self.update_clu(request, settings).await?;
         Ok(Response::new(self.show_cluster(&cluster)))
     }

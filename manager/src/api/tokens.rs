@@ -103,6 +103,7 @@ impl wire::tokens_server::Tokens for Control {
             tokens: tokens.collect(),
             stack_tokens: grants.collect(),
             failure_log_tokens: readers.map(|id| id.to_bytes()).collect(),
+            suspended: state.suspended_tokens().map(|id| id.to_bytes()).collect(),
         }))
     }
 
@@ -131,6 +132,23 @@ impl wire::tokens_server::Tokens for Control {
         self.commit(request, Answer::Done, changes).await?;
         let id = token.to_bytes();
         Ok(Response::new(wire::RemoveTokenAnswer { id }))
+    }
+
+    async fn readmit_token(
+        &self,
+        request: Request<wire::ReadmitTokenRequest>,
+    ) -> Result<Response<wire::ReadmitTokenResponse>, Status> {
+        let message = request.into_inner();
+        let request = known(wire::request_id(&message.request))?;
+        let state = self.read().await?;
+        let id = resolve::token(&state, &message.reference)?.token.id;
+        // Only a cluster at the level of `Feature::SuspendedTokens` has such a token.
+        if state.is_suspended(id) {
+            let operations = vec![Operation::SetSuspended(id, false)];
+            self.commit_with(request, Answer::Done, Vec::new(), operations)
+                .await?;
+        }
+        Ok(Response::new(wire::ReadmitTokenResponse::default()))
     }
 }
 

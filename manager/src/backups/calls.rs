@@ -3,6 +3,7 @@
 pub(crate) mod dumps;
 mod progress;
 mod proofs;
+mod worker_key;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use skep_proto::backup;
 use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::level::Feature;
 use skep_proto::option::BackupOptions;
 use skep_proto::time::WallTime;
 use skep_proto::wire::node_backups_client::NodeBackupsClient;
@@ -61,6 +63,7 @@ enum Lock {
 pub(crate) struct BackupCalls {
     store: RaftStore,
     nodes: NodeChannels,
+    worker_key: worker_key::WorkerKey,
 }
 
 /// The repository, and a node that runs restic on it.
@@ -227,7 +230,11 @@ impl Session {
 
 impl BackupCalls {
     pub(crate) fn new(store: RaftStore, nodes: NodeChannels) -> Self {
-        Self { store, nodes }
+        Self {
+            store,
+            nodes,
+            worker_key: Default::default(),
+        }
     }
 
     pub(crate) async fn perform(
@@ -248,6 +255,9 @@ impl BackupCalls {
             result = self.call(call, is_retry) => result,
         };
         result.map_err(|status| {
+            if status.code() == Code::FailedPrecondition {
+                self.doubt_worker_key();
+            }
             // Only an error of the transport has a source, and its own text names neither side.
             if std::error::Error::source(&status).is_none() {
                 return status;
@@ -354,7 +364,8 @@ impl BackupCalls {
         settings: &Settings,
         node: Option<NodeId>,
     ) -> Result<Session, Status> {
-        let repository = Some(repository(state, settings)?);
+        // A missing secret is named before any node is asked.
+        repository(state, settings)?;
         let node = match node {
             Some(node) => node,
             None => {
@@ -362,6 +373,7 @@ impl BackupCalls {
                     .await?
             }
         };
+        let repository = Some(self.repository_for(state, settings, node).await?);
         let client = self.client(node).await?;
         Ok(Session {
             node,
@@ -442,20 +454,19 @@ impl BackupCalls {
         let parts = services.flat_map(|service| sources::parts(state, service));
         let mut users = BTreeSet::from_iter(parts.filter_map(|part| part.node));
         users.extend(state.managers().map(|node| node.id));
-        let access = |node| {
-            users
-                .get(node)
-                .and_then(|_| repository(state, settings).ok())
-        };
 
         let location = settings.repository.as_str();
         let directory = Some(location).filter(|location| location.starts_with('/'));
         let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
-        let inspections = Vec::from_iter(
-            nodes
-                .iter()
-                .map(|node| self.inspect(*node, directory.unwrap_or_default(), access(node))),
-        );
+        let users = &users;
+        let inspections = Vec::from_iter(nodes.iter().copied().map(|node| async move {
+            let mut access = None;
+            if users.contains(&node) && repository(state, settings).is_ok() {
+                access = Some(self.repository_for(state, settings, node).await?);
+            }
+            self.inspect(node, directory.unwrap_or_default(), access)
+                .await
+        }));
         let results: Vec<_> = stream::iter(inspections)
             .buffered(MAX_INSPECTIONS)
             .collect()
@@ -520,6 +531,7 @@ impl BackupCalls {
             dump: dumps::command(&state, service, part)?,
             max_pause_ms: millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
             cluster_state,
+            seal_state: state.has(Feature::StateKey),
         };
         // Holding the state would keep alive everything that later entries replace.
         drop(state);
@@ -631,7 +643,9 @@ impl BackupCalls {
             // Only a node that is up can tell whether its restic still runs.
             let (state, mut client) = (self.store.stale(), session.client.clone());
             let is_up = |node: &NodeId| unavailable(&state, *node).is_none();
+            let mut repository = session.repository.clone();
             if let Some(node) = holder.filter(is_up) {
+                repository = Some(self.repository_for(&state, settings(&state)?, node).await?);
                 client = self
                     .client(node)
                     .await
@@ -639,7 +653,7 @@ impl BackupCalls {
             }
             let node = holder.filter(|node| is_up(node) || self.has_stopped(&state, *node, wanted));
             let request = wire::RemoveLocksRequest {
-                repository: session.repository.clone(),
+                repository,
                 node: node.map(WireId::to_bytes),
             };
             client.remove_locks(request).await?;

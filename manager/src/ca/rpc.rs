@@ -3,6 +3,8 @@
 //! The leader handles the calls. A manager that forwards one names the original caller in headers, which are trusted
 //! only if the forwarder is a manager of this cluster.
 
+mod encryption;
+
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -20,7 +22,6 @@ use tonic::{Request, Response, Status};
 
 use super::issue::issue;
 use super::{authorize_rejoin, grant};
-use crate::plan::encryption::CannotEncrypt;
 use crate::plan::level;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::rpc::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
@@ -134,12 +135,6 @@ impl CaService {
             if let Some(why) = refused {
                 return Err(Status::failed_precondition(why));
             }
-            if state.encryption().is_required() && !message.wireguard {
-                let reason = CannotEncrypt::Kernel;
-                return Err(Status::failed_precondition(format!(
-                    "the cluster encrypts all traffic between nodes, and this machine cannot: {reason}"
-                )));
-            }
             let claimed = message.address.as_deref();
             let claimed = claimed
                 .map(|bytes| wire::address(bytes, "address"))
@@ -151,6 +146,8 @@ impl CaService {
                 )
             })?;
             let port = wire::network_port(message.port, "port").map_err(malformed)?;
+            self.protect_traffic(&state, address, message.wireguard)
+                .await?;
             let node = new_node(id, granted.role, message, SocketAddr::new(address, port));
             let changes = vec![Change::PutNode(Arc::new(node))];
             let outcome = self.store.command(request, Answer::Node(id), changes).await;

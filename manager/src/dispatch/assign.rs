@@ -29,7 +29,7 @@ use skep_proto::view::{
 use crate::plan::{fence, node_view};
 use crate::state::legacy::Release;
 use crate::state::slot_volumes::{self, template_labels};
-use crate::state::{Holder, State, local_endpoint};
+use crate::state::{Holder, ServicePort, State, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
 const DATA_PATH_PORT: u16 = 4789;
@@ -357,6 +357,7 @@ fn container_view(
         name: container.name.clone(),
         aliases: container.aliases.clone(),
         vip: None,
+        stack: String::new(),
     };
     (endpoint, names)
 }
@@ -433,8 +434,19 @@ fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<Ser
             .map(|spec| aliases(spec, network.id))
             .unwrap_or_default(),
         vip: service.vips.get(&network.id).copied(),
+        stack: stack_for_names(service),
     });
     views.collect()
+}
+
+/// The job of a run has the label of its stack only on its container.
+fn stack_for_names(service: &Service) -> String {
+    let spec = &service.spec;
+    let labels = [&*spec.labels, &spec.task.container.labels];
+    let stack = labels
+        .into_iter()
+        .find_map(|labels| labels.get(STACK_LABEL));
+    stack.cloned().unwrap_or_default()
 }
 
 /// Returns the nodes that have an endpoint; with the ingress network or the encryption of all traffic, all nodes.
@@ -470,7 +482,9 @@ fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
     }
     let services: BTreeSet<_> = found.iter().map(|(_, _, id)| *id).collect();
     let services = services.into_iter().filter_map(|id| state.service(id));
-    let mut views: Vec<PortView> = services.flat_map(|service| port_views(service)).collect();
+    let mut views: Vec<PortView> = services
+        .flat_map(|service| port_views(state, service))
+        .collect();
     // An outdated worker may open such a port at all its addresses.
     let knows_addresses = Release::of_node(state, node).binds_ports_to_addresses();
     views.retain(|port| {
@@ -481,7 +495,7 @@ fn ports(state: &State, node: NodeId, here: &[&Arc<Task>]) -> Vec<PortView> {
     views
 }
 
-fn port_views(service: &Service) -> impl Iterator<Item = PortView> {
+fn port_views(state: &State, service: &Service) -> impl Iterator<Item = PortView> {
     let limited = service
         .spec
         .ports
@@ -504,6 +518,11 @@ fn port_views(service: &Service) -> impl Iterator<Item = PortView> {
             published: port.published,
             target: port.target,
             mode: port.mode,
+            filtered: state.is_filtered(ServicePort {
+                service: service.id,
+                protocol: port.protocol,
+                published: port.published,
+            }),
             address: address(Some(port.published))
                 .or_else(|| address(None))
                 .flatten(),

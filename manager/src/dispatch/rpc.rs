@@ -531,7 +531,7 @@ fn decode_message(message: wire::WorkerMessage) -> Result<Option<FromWorker>, Wi
                 .as_ref()
                 .map(task_conditions)
                 .transpose()?;
-            Some(FromWorker::Report(it.number, report, conditions))
+            Some(FromWorker::Report(it.number, Box::new(report), conditions))
         }
         _ => None,
     })

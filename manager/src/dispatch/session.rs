@@ -46,7 +46,7 @@ pub enum FromWorker {
     SilentTasks(Vec<TaskId>),
     Probes(ProbeReport),
     /// A report, with its number.
-    Report(u64, Report, Option<TaskConditions>),
+    Report(u64, Box<Report>, Option<TaskConditions>),
     /// The worker stored the message with this sequence number, or rejected it for the given reason.
     Acknowledged(u64, Option<String>),
     /// A drill's fault is scheduled, or has been undone.
@@ -184,7 +184,7 @@ async fn session_loop(
                         }
                     }
                     FromWorker::Report(number, report, conditions) => {
-                        let durable = note_report(&dispatch, &session, number, report, conditions);
+                        let durable = note_report(&dispatch, &session, number, *report, conditions);
                         if report_sender.send(durable).await.is_err() {
                             break "cannot commit the worker's reports";
                         }
@@ -211,6 +211,9 @@ fn note_report(
     dispatch.live.acknowledged(session, &report.networks);
     if let Some(images) = report.images {
         dispatch.live.images(session, images.into_iter().collect());
+    }
+    if let Some(filter) = report.firewall {
+        dispatch.live.set_firewall(session, filter);
     }
     if let Some(ports) = report.taken_ports {
         dispatch.live.taken_ports(session, ports);

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::encryption::EncryptionReport;
+use skep_proto::firewall::InputFilter;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::node::NodeState;
@@ -112,6 +113,8 @@ struct NodeLive {
     images: Arc<BTreeSet<Digest>>,
     /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
+    /// Its firewall, if that closes any port.
+    firewall: Option<Arc<InputFilter>>,
     probes: ProbeReport,
     /// The last stage of the encryption of all traffic that it has confirmed.
     encryption: Option<EncryptionReport>,
@@ -431,6 +434,21 @@ impl LiveState {
         });
     }
 
+    pub(crate) fn set_firewall(&self, session: &Session, filter: InputFilter) {
+        self.in_session(session, |entry| {
+            entry.firewall = (filter != InputFilter::default()).then(|| Arc::new(filter));
+            false
+        });
+    }
+
+    pub(crate) fn firewalls(&self) -> crate::plan::firewall::Firewalls {
+        let inner = self.inner();
+        let nodes = inner.nodes.iter();
+        nodes
+            .filter_map(|(node, entry)| Some((*node, entry.firewall.clone()?)))
+            .collect()
+    }
+
     /// Returns the nodes on which another program uses a published port.
     pub(crate) fn port_taken_on(&self, protocol: Protocol, port: u16) -> Vec<NodeId> {
         let inner = self.inner();
@@ -688,6 +706,7 @@ impl NodeLive {
             networks: BTreeMap::new(),
             images: Arc::default(),
             taken_ports: BTreeSet::new(),
+            firewall: None,
             probes: ProbeReport::default(),
             encryption: None,
             claims: BTreeMap::new(),

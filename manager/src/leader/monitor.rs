@@ -114,6 +114,7 @@ impl ProblemMonitor {
             reachable: voters.reachable,
             unresponsive: live.unresponsive(Instant::now()),
             taken_ports: live.all_taken_ports(),
+            firewalls: live.firewalls(),
             probes: live.probes(),
             encryption: live.encryption_reports(),
             proxies: live.proxies().reports(),

@@ -4,9 +4,11 @@
 //! never more than one stage apart, and each accepts what the other sends.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
-use skep_proto::encryption::{EncryptionReport, EncryptionStage};
+use skep_proto::encryption::{EncryptionReport, EncryptionStage, is_public};
 use skep_proto::ids::NodeId;
+use skep_proto::level::KNOWN;
 use skep_proto::network::KeySlot;
 use skep_proto::node::Node;
 use skep_proto::spec::Protocol;
@@ -54,10 +56,11 @@ pub(crate) enum Refusal {
     Port { port: u16, service: String },
 }
 
-/// Returns the operation that stores a user's request, or `None` if the setting has that value.
+/// Returns the operation that stores a user's request, or `None` if the setting has that value. A request for
+/// cleartext is stored also in a cluster that has never been encrypted.
 pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Operation>, Refusal> {
     let setting = state.encryption();
-    if setting.enabled == enabled {
+    if setting.enabled == enabled && setting.version > 0 {
         return Ok(None);
     }
 
@@ -67,6 +70,26 @@ pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Operation>,
     }
     let setting = EncryptionSetting { enabled, ..setting };
     Ok(Some(Operation::SetEncryption(setting)))
+}
+
+/// Whether the traffic between the nodes has to be encrypted, once a node at `joining` has joined them.
+pub(crate) fn is_needed(state: &State, joining: Option<IpAddr>) -> bool {
+    let mut addresses = state
+        .nodes()
+        .map(|node| node.data_path_addr())
+        .chain(joining);
+    let has_peers = joining.is_some() || state.nodes().nth(1).is_some();
+    has_peers && !state.encryption().allows_cleartext() && addresses.any(is_public)
+}
+
+/// Returns the operation that turns encryption on for nodes that have got public addresses otherwise than by a join: under
+/// an earlier release, or by a change of address. It waits for the upgrade of the managers, which restarts daemons.
+fn turn_on(state: &State) -> Option<Operation> {
+    let is_upgraded = state.cluster()?.feature_level >= KNOWN;
+    if state.encryption().enabled || !is_upgraded || !is_needed(state, None) {
+        return None;
+    }
+    request(state, true).ok()?
 }
 
 fn check_nodes(state: &State) -> Result<(), Refusal> {
@@ -109,7 +132,9 @@ fn first_few(mut texts: impl Iterator<Item = String>) -> Vec<String> {
 /// Returns the operation that starts the next stage, once that is safe.
 pub(crate) fn advance(state: &State, reports: &EncryptionReports) -> Option<Operation> {
     let setting = state.encryption();
-    let stage = setting.next_stage()?;
+    let Some(stage) = setting.next_stage() else {
+        return turn_on(state);
+    };
     let is_safe = obstacles(state, reports).next().is_none();
     is_safe.then_some(Operation::SetEncryption(EncryptionSetting {
         stage,

@@ -23,6 +23,7 @@ pub(crate) mod encryption;
 pub mod fence;
 mod files;
 pub(crate) mod filter;
+pub(crate) mod firewall;
 mod heard;
 mod ids;
 mod job;

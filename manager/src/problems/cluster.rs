@@ -127,6 +127,15 @@ pub(super) fn root_certificate(report: &mut Report<'_>) {
 pub(super) fn tokens(report: &mut Report<'_>) {
     let (state, wall) = (report.state, report.facts.wall);
     for token in state.tokens().map(|stored| &stored.token) {
+        if state.is_suspended(token.id) && !token.expired(wall) {
+            let name = &token.spec.name;
+            let cause = "a recovery of the cluster has brought it back, and it may have been revoked before";
+            let advice = format!("remove it with skep token rm {name}; or let it work again");
+            report
+                .add(kind::TOKEN_SUSPENDED, Subject::Named("token", name), cause)
+                .advise(&advice, &format!("skep token readmit {name}"));
+        }
+
         let Some(end) = token.expires else { continue };
         let lifetime = end
             .unix_millis()

@@ -7,7 +7,7 @@ use skep_proto::node::NodeState;
 
 use super::kind;
 use super::report::{Report, Subject, listed};
-use crate::plan::encryption::{CannotEncrypt, waits_for};
+use crate::plan::encryption::{CannotEncrypt, is_needed, waits_for};
 
 /// A stage takes seconds, and WireGuard repeats a lost handshake after five.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,16 +26,13 @@ pub(super) fn examine(report: &mut Report<'_>) {
 
 fn cleartext(report: &mut Report<'_>) {
     let state = report.state;
-    if state.nodes().nth(1).is_none() {
+    if !is_needed(state, None) {
         return;
     }
     let public = state
         .nodes()
         .filter(|node| is_public(node.data_path_addr()));
     let public = Vec::from_iter(public.map(|node| node.description.hostname.clone()));
-    if public.is_empty() {
-        return;
-    }
 
     let cause = format!(
         "routes, published ports and overlay networks cross between nodes in cleartext, at the public addresses of {}",
@@ -43,7 +40,10 @@ fn cleartext(report: &mut Report<'_>) {
     );
     report
         .add(kind::TRAFFIC_UNENCRYPTED, Subject::Cluster, &cause)
-        .advise("encrypt that traffic", "skep swarm update --encrypt");
+        .advise(
+            "allow that with --encrypt=false; or to see why it is not encrypted",
+            "skep swarm update --encrypt",
+        );
 }
 
 fn unable_nodes(report: &mut Report<'_>) {

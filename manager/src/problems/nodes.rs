@@ -25,6 +25,7 @@ pub(super) fn examine(report: &mut Report<'_>) {
                 daemon(report, node);
                 network(report, node);
                 ports(report, node);
+                super::firewall::examine(report, node);
                 machine(report, node);
                 steadiness(report, node);
                 slow_disk(report, node);

@@ -34,6 +34,7 @@ pub(crate) struct Facts {
     pub(crate) unresponsive: UnresponsiveNodes,
     /// The published ports that another program has on a node.
     pub(crate) taken_ports: BTreeMap<NodeId, Vec<String>>,
+    pub(crate) firewalls: crate::plan::firewall::Firewalls,
     pub(crate) probes: ProbeReports,
     pub(crate) encryption: EncryptionReports,
     pub(crate) proxies: ProxyReports,

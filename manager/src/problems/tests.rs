@@ -1,5 +1,6 @@
 //! Causes each kind of problem under the real planner, and ends it as its advice says.
 
+mod access;
 mod availability;
 mod silent_tasks;
 pub(crate) mod world;
@@ -602,8 +603,11 @@ const OF_ENCRYPTION: &[Case] = &[
     case(
         "traffic-unencrypted",
         "skep swarm update --encrypt",
-        |world| world.edit_node(2, |node| node.address = [203, 0, 113, 2].into()),
-        |world| world.set_encryption(true),
+        |world| {
+            world.describe_kernel(2, false);
+            world.edit_node(2, |node| node.address = [203, 0, 113, 2].into());
+        },
+        |world| world.describe_kernel(2, true),
     ),
     case(
         "encryption-pending",
@@ -631,6 +635,7 @@ fn cases() -> impl Iterator<Item = &'static Case> {
         .iter()
         .chain(OF_SERVICES)
         .chain(availability::CASES)
+        .chain(access::CASES)
         .chain(OF_OTHER_OBJECTS);
     cases.chain(OF_ENCRYPTION)
 }

@@ -3,6 +3,7 @@
 //! A record carries the version of its encoding. An unknown record, change or object is an error that stops the
 //! manager; it is never skipped, because replicas would diverge.
 
+mod access;
 pub(crate) mod backups;
 mod conditions;
 mod encryption;
@@ -137,7 +138,15 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
     if entry.operations.is_empty() {
         return encode_entry(&entry.entry);
     }
-    let operations = entry.operations.iter().map(|operation| match operation {
+    let operations = entry.operations.iter().map(write_operation);
+    encode_extended(
+        Content::Entry(entry::write(&entry.entry)),
+        operations.collect(),
+    )
+}
+
+fn write_operation(operation: &Operation) -> stored::Operation {
+    match operation {
         Operation::Volume(it) => stored::Operation {
             volume: Some(volumes::write_operation(it)),
             ..stored::Operation::default()
@@ -148,6 +157,14 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
         },
         Operation::AllowFailureLogs(token) => stored::Operation {
             failure_log_token: Some(token.to_bytes()),
+            ..stored::Operation::default()
+        },
+        Operation::SetSuspended(token, suspended) => stored::Operation {
+            token_suspension: Some(access::write_suspension(*token, *suspended)),
+            ..stored::Operation::default()
+        },
+        Operation::FilterAllPorts => stored::Operation {
+            filter_all_ports: true,
             ..stored::Operation::default()
         },
         Operation::Stack(change) => stored::Operation {
@@ -190,11 +207,7 @@ pub fn encode_log_entry(entry: &LogEntry) -> Vec<u8> {
             serving_node: Some(write_serving(*node, *since)),
             ..stored::Operation::default()
         },
-    });
-    encode_extended(
-        Content::Entry(entry::write(&entry.entry)),
-        operations.collect(),
-    )
+    }
 }
 
 /// Decodes an entry with its operations.
@@ -208,68 +221,65 @@ pub fn decode_log_entry(bytes: &[u8]) -> Result<LogEntry, RecordError> {
             expected: "an entry",
         });
     };
-    let mut operations = Vec::new();
-    for stored in record.operations {
-        if let Some(job) = stored.job {
-            let (id, job) = jobs::read(job)?;
-            operations.push(Operation::PutJob(id, job));
-            continue;
-        }
-        if let Some(token) = stored.failure_log_token {
-            operations.push(Operation::AllowFailureLogs(wire::id(&token, "token")?));
-            continue;
-        }
-        if let Some(record) = stored.stack {
-            operations.push(stacks::read(record)?.into_operation());
-            continue;
-        }
-        if let Some(record) = stored.turn {
-            operations.push(Operation::PutTurn(turns::read(record)?));
-            continue;
-        }
-        if let Some(record) = stored.route {
-            operations.push(routes::read(record)?.into());
-            continue;
-        }
-        if let Some(record) = stored.encryption {
-            operations.push(Operation::SetEncryption(encryption::read(record)));
-            continue;
-        }
-        if let Some(record) = stored.webhook {
-            operations.push(Operation::Webhook(webhooks::read(record)?));
-            continue;
-        }
-        if let Some(record) = stored.backup {
-            operations.push(Operation::Backup(backups::read(record)?));
-            continue;
-        }
-        if let Some(record) = stored.node_condition {
-            let (node, condition) = conditions::read(&record)?;
-            operations.push(Operation::SetCondition(node, condition));
-            continue;
-        }
-        if let Some(record) = stored.task_condition {
-            let (id, condition) = conditions::read_task(&record)?;
-            operations.push(Operation::SetTaskCondition(id, condition));
-            continue;
-        }
-        if let Some(record) = stored.update_condition {
-            let (id, condition) = conditions::read_update(&record)?;
-            operations.push(Operation::SetUpdateCondition(id, condition));
-            continue;
-        }
-        if let Some(record) = stored.serving_node {
-            let since = record.since_ms.map(ClusterTime::from_millis);
-            operations.push(Operation::SetServing(
-                wire::id(&record.node, "node")?,
-                since,
-            ));
-            continue;
-        }
-        let volume = stored.volume.ok_or_else(|| unknown_kind("operation"))?;
-        operations.push(volumes::read_operation(volume)?.into());
-    }
+    let operations = record.operations.into_iter().map(read_operation);
+    let operations = operations.collect::<Result<_, _>>()?;
     Ok(LogEntry::new(entry::read(header)?, operations))
+}
+
+fn read_operation(stored: stored::Operation) -> Result<Operation, RecordError> {
+    if let Some(job) = stored.job {
+        let (id, job) = jobs::read(job)?;
+        return Ok(Operation::PutJob(id, job));
+    }
+    if let Some(token) = stored.failure_log_token {
+        return Ok(Operation::AllowFailureLogs(wire::id(&token, "token")?));
+    }
+    if let Some(record) = stored.token_suspension {
+        let token = wire::id(&record.token, "token")?;
+        return Ok(Operation::SetSuspended(token, record.suspended));
+    }
+    if stored.filter_all_ports {
+        return Ok(Operation::FilterAllPorts);
+    }
+    if let Some(record) = stored.stack {
+        return Ok(stacks::read(record)?.into_operation());
+    }
+    if let Some(record) = stored.turn {
+        return Ok(Operation::PutTurn(turns::read(record)?));
+    }
+    if let Some(record) = stored.route {
+        return Ok(routes::read(record)?.into());
+    }
+    if let Some(record) = stored.encryption {
+        return Ok(Operation::SetEncryption(encryption::read(record)));
+    }
+    if let Some(record) = stored.webhook {
+        return Ok(Operation::Webhook(webhooks::read(record)?));
+    }
+    if let Some(record) = stored.backup {
+        return Ok(Operation::Backup(backups::read(record)?));
+    }
+    if let Some(record) = stored.node_condition {
+        let (node, condition) = conditions::read(&record)?;
+        return Ok(Operation::SetCondition(node, condition));
+    }
+    if let Some(record) = stored.task_condition {
+        let (id, condition) = conditions::read_task(&record)?;
+        return Ok(Operation::SetTaskCondition(id, condition));
+    }
+    if let Some(record) = stored.update_condition {
+        let (id, condition) = conditions::read_update(&record)?;
+        return Ok(Operation::SetUpdateCondition(id, condition));
+    }
+    if let Some(record) = stored.serving_node {
+        let since = record.since_ms.map(ClusterTime::from_millis);
+        return Ok(Operation::SetServing(
+            wire::id(&record.node, "node")?,
+            since,
+        ));
+    }
+    let volume = stored.volume.ok_or_else(|| unknown_kind("operation"))?;
+    Ok(volumes::read_operation(volume)?.into())
 }
 
 pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
@@ -279,6 +289,10 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::Volume(name, it) => Content::Volume(volumes::write_volume(name, it)),
         SnapshotObject::Job(id, it) => Content::Job(jobs::write(*id, it)),
         SnapshotObject::FailureLogToken(id) => Content::FailureLogToken(id.to_bytes()),
+        SnapshotObject::SuspendedToken(id) => {
+            Content::TokenSuspension(access::write_suspension(*id, true))
+        }
+        SnapshotObject::UnfilteredPort(port) => Content::UnfilteredPort(access::write_port(*port)),
         SnapshotObject::Stack(record) => Content::Stack(stacks::write(record)),
         SnapshotObject::Turn(turn) => Content::Turn(turns::write(turn)),
         SnapshotObject::Route(it) => Content::Route(routes::write(it)),
@@ -317,6 +331,12 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         }
         Some(Content::FailureLogToken(id)) => {
             SnapshotObject::FailureLogToken(wire::id(&id, "token")?)
+        }
+        Some(Content::TokenSuspension(record)) => {
+            SnapshotObject::SuspendedToken(wire::id(&record.token, "token")?)
+        }
+        Some(Content::UnfilteredPort(record)) => {
+            SnapshotObject::UnfilteredPort(access::read_port(&record)?)
         }
         Some(Content::Stack(record)) => SnapshotObject::Stack(stacks::read(record)?),
         Some(Content::Turn(record)) => SnapshotObject::Turn(turns::read(record)?),

@@ -45,16 +45,6 @@ impl Backup {
         self.published.state.cluster().map(AsRef::as_ref)
     }
 
-    /// Returns the access tokens that a restore makes valid, including any that were removed since.
-    pub fn tokens(&self) -> impl Iterator<Item = &skep_proto::token::Token> {
-        let (now, tokens) = (
-            crate::raft_store::wall_time(),
-            self.published.state.tokens(),
-        );
-        let tokens = tokens.map(|stored| &stored.token);
-        tokens.filter(move |token| token.expires.is_none_or(|end| end > now))
-    }
-
     /// Returns a summary of its content.
     pub fn content(&self) -> BackupSummary {
         let state = &self.published.state;

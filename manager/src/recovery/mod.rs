@@ -12,6 +12,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use skep_proto::cluster::JoinSecrets;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::unlock::Autolock;
 
@@ -149,8 +150,12 @@ async fn seed(
 ) -> Result<(), RecoveryError> {
     let Published { mut state, applied } = published;
     let (raft, address) = (survivor.raft, survivor.address);
+    let secrets = JoinSecrets {
+        worker: rand::random(),
+        manager: rand::random(),
+    };
     let mut entry = survivor
-        .entry(&state, wall_time())
+        .entry(&state, wall_time(), secrets)
         .ok_or(RecoveryError::NoCluster)?;
     entry.operations.extend(operations);
     // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use skep_proto::cluster::Cluster;
+use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::drill::{Drill, DrillEnd};
 use skep_proto::ids::RaftId;
 use skep_proto::image::Image;
@@ -12,7 +12,7 @@ use skep_proto::node::{ManagerStatus, Node, NodeSpec, Role};
 use skep_proto::time::WallTime;
 
 use crate::plan::level;
-use crate::state::{Change, Entry, LogEntry, State};
+use crate::state::{Change, Entry, LogEntry, Operation, State};
 
 /// The only manager after recovery.
 #[derive(Clone, Debug)]
@@ -32,14 +32,28 @@ pub struct Survivor {
 impl Survivor {
     /// Returns the entry that makes this the only manager in `state`, or `None` if there is no cluster. All other
     /// managers become workers; the user decides which to promote again.
-    pub(super) fn entry(self, state: &State, wall: WallTime) -> Option<LogEntry> {
+    ///
+    /// Unless this node was the only manager of `state`, the cluster may have revoked tokens since. The access tokens are
+    /// then suspended, and `secrets` replace the join tokens.
+    pub(super) fn entry(
+        self,
+        state: &State,
+        wall: WallTime,
+        secrets: JoinSecrets,
+    ) -> Option<LogEntry> {
         let cluster = state.cluster()?;
+        let may_be_outdated = !state.managers().map(|node| node.id).eq([self.node.id]);
         // The only manager runs this release. Until the state is upgraded, nodes could start tasks on outdated volumes.
         let mut survivor = Node::clone(&self.node);
         survivor.description.level = KNOWN;
         let raised = Cluster {
             feature_level: KNOWN,
             incarnation: incarnation_after(cluster, wall),
+            tokens: if may_be_outdated {
+                secrets
+            } else {
+                cluster.tokens.clone()
+            },
             ..Cluster::clone(cluster)
         };
         let status = ManagerStatus {
@@ -69,6 +83,9 @@ impl Survivor {
             .into_iter()
             .chain(state.forget_announcements());
         let operations = operations.chain(state.cancel_restores());
+        let doubted = state.tokens().filter(|_| may_be_outdated);
+        let operations =
+            operations.chain(doubted.map(|stored| Operation::SetSuspended(stored.token.id, true)));
         Some(LogEntry::new(entry, operations.collect()))
     }
 }

@@ -197,7 +197,9 @@ fn the_later_of_two_restores_of_one_backup_wins() {
     let before = backup().published.state;
     let incarnation = |at| {
         let new = survivor(node(NEW, Role::Worker, 9));
-        let entry = new.entry(&before, WallTime::from_unix_millis(at)).unwrap();
+        let entry = new
+            .entry(&before, WallTime::from_unix_millis(at), secrets())
+            .unwrap();
         let mut state = before.clone();
         assert!(state.apply_log_entry(41, &entry).dropped.is_empty());
         state.cluster().unwrap().incarnation
@@ -281,7 +283,8 @@ async fn force_new_cluster_keeps_all_state() {
 fn a_backup_without_volume_records_gets_them_before_any_task_starts() {
     let mut state = State::default();
     state.apply(40, &entry());
-    let restore = survivor(node(NEW, Role::Manager, 9)).entry(&state, WallTime::default());
+    let restore =
+        survivor(node(NEW, Role::Manager, 9)).entry(&state, WallTime::default(), secrets());
     assert!(
         state
             .apply_log_entry(41, &restore.unwrap())
@@ -307,8 +310,11 @@ fn recovery_raises_the_level_whatever_the_state_says_of_the_survivor() {
         let records = (level >= 7).then_some(VolumeOperation::Enable(None).into());
         state.apply_log_entry(41, &LogEntry::new(raise, Vec::from_iter(records)));
 
-        let recovery =
-            survivor(state.node(FIRST).unwrap().clone()).entry(&state, WallTime::default());
+        let recovery = survivor(state.node(FIRST).unwrap().clone()).entry(
+            &state,
+            WallTime::default(),
+            secrets(),
+        );
         assert!(
             state
                 .apply_log_entry(42, &recovery.unwrap())
@@ -317,4 +323,66 @@ fn recovery_raises_the_level_whatever_the_state_says_of_the_survivor() {
         assert_eq!(state.cluster().unwrap().feature_level, KNOWN, "{level}");
         assert_eq!(crate::plan::level::check(&state), Ok(()), "{level}");
     }
+}
+
+fn secrets() -> skep_proto::cluster::JoinSecrets {
+    skep_proto::cluster::JoinSecrets {
+        worker: [91; 16],
+        manager: [92; 16],
+    }
+}
+
+#[test]
+fn a_recovery_revives_no_token_that_may_have_been_revoked() {
+    use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
+
+    let id = skep_proto::ids::TokenId::new(1);
+    let token = Token {
+        id,
+        version: 0,
+        created: WallTime::default(),
+        by: String::new(),
+        expires: None,
+        spec: TokenSpec {
+            name: "leaver".to_owned(),
+            role: TokenRole::Admin,
+        },
+    };
+    let digest = skep_proto::image::Digest([1; 32]);
+    let mut first = entry();
+    first
+        .changes
+        .push(Change::PutToken(Arc::new(StoredToken { token, digest })));
+    let mut state = State::default();
+    state.apply(40, &first);
+
+    let recover = |state: &mut State, node: Arc<Node>, secrets| {
+        let entry = survivor(node).entry(state, WallTime::default(), secrets);
+        let index = state.applied() + 1;
+        assert!(
+            state
+                .apply_log_entry(index, &entry.unwrap())
+                .is_fully_applied()
+        );
+    };
+    recover(&mut state, node(NEW, Role::Manager, 9), secrets());
+    assert!(state.is_suspended(id));
+    assert_eq!(state.cluster().unwrap().tokens, secrets());
+    let applied = state.applied();
+    let stored = bytes(&Backup::new(crate::raft::Published {
+        state: state.clone(),
+        applied,
+    }));
+    let read = Backup::read(&mut stored.as_slice()).unwrap();
+    assert!(read.published.state.is_suspended(id));
+
+    // The only manager knows of every revocation.
+    let readmit = vec![crate::state::Operation::SetSuspended(id, false)];
+    state.apply_log_entry(applied + 1, &LogEntry::new(Entry::default(), readmit));
+    let own = state.node(NEW).unwrap().clone();
+    let mut others = secrets();
+    others.worker = [93; 16];
+    recover(&mut state, own, others);
+    assert!(!state.is_suspended(id));
+    assert_eq!(state.cluster().unwrap().tokens, secrets());
 }

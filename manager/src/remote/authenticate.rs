@@ -36,6 +36,12 @@ pub enum AuthError {
     /// The id is known, but the secret does not match.
     #[error("the token's secret is not the one that the cluster knows; copy the whole token again")]
     Secret,
+    /// A recovery has brought the token back.
+    #[error(
+        "token \"{0}\" is suspended since the cluster was recovered, because it may have been revoked; an administrator \
+         can let it work again with: skep token readmit {0}"
+    )]
+    Suspended(String),
     /// The token has expired.
     #[error(
         "token \"{name}\" has expired: it was valid until {ago} ago; create another on a manager with: skep token create"
@@ -72,10 +78,23 @@ pub(crate) fn verify_token(
     if !bool::from(stored.digest.0.ct_eq(&digest.0)) {
         return Err(AuthError::Secret);
     }
+    check_validity(state, stored, now)?;
+    Ok(stored.clone())
+}
+
+/// Checks that a token has neither expired nor been suspended.
+pub(super) fn check_validity(
+    state: &State,
+    stored: &StoredToken,
+    now: WallTime,
+) -> Result<(), AuthError> {
     if stored.token.expired(now) {
         return Err(expired(stored, now));
     }
-    Ok(stored.clone())
+    if state.is_suspended(stored.token.id) {
+        return Err(AuthError::Suspended(stored.token.spec.name.clone()));
+    }
+    Ok(())
 }
 
 /// Builds the error for an expired token.

@@ -12,7 +12,7 @@ use skep_proto::token::{TokenRole, secret_digest};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::authenticate::expired;
+use super::authenticate::check_validity;
 use super::revocation::{refused, until_invalid};
 use crate::actor;
 use crate::raft_store::{RaftStore, wall_time};
@@ -74,10 +74,8 @@ impl CertificateAuth {
                  skep token create --docker-certs DIR NAME",
             ));
         };
-        let (token, now) = (&stored.token, wall_time());
-        if token.expired(now) {
-            return Err(refused(&expired(stored, now)));
-        }
+        check_validity(&state, stored, wall_time()).map_err(|error| refused(&error))?;
+        let token = &stored.token;
         let is_for_stacks = state.grant(token.id).is_some();
         let is_admin = match token.spec.role {
             TokenRole::Admin => true,

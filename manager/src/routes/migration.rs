@@ -42,6 +42,7 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
         changes.extend(USUAL_ENTRYPOINTS.map(|(name, value)| (name.to_owned(), value.to_owned())));
         plan.warnings.push("no entrypoints are set, so this assumes --traefik-http web,http --traefik-https websecure,https".to_owned());
     }
+    let changes = traefik::with_options(state, &changes);
     let settings = Settings::clone(state.route_settings()).with(&changes)?;
 
     let (before, after) = (

@@ -71,6 +71,7 @@ impl State {
             && self.index.ports.ptr_eq(&before.index.ports);
         cluster(self) == cluster(before)
             && self.drills.ptr_eq(&before.drills)
+            && self.unfiltered_ports.len() == before.unfiltered_ports.len()
             && self.files.ptr_eq(&before.files)
             && self.contents.ptr_eq(&before.contents)
             && (held_alike || self.uses_ingress() == before.uses_ingress())

@@ -33,6 +33,11 @@ impl EncryptionSetting {
         }
     }
 
+    /// Whether a user has turned encryption off. Only that allows cleartext between public addresses.
+    pub(crate) fn allows_cleartext(self) -> bool {
+        !self.enabled && self.version > 0
+    }
+
     /// Whether every node must be able to encrypt.
     pub(crate) fn is_required(self) -> bool {
         self.enabled || self.stage.sends_encrypted()

@@ -23,6 +23,7 @@ mod events;
 mod files;
 #[cfg(test)]
 mod files_tests;
+mod firewall;
 mod index;
 mod jobs;
 pub(crate) mod legacy;
@@ -75,6 +76,7 @@ pub use endpoint::local_endpoint;
 pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub(crate) use files::pins;
 pub use files::uses;
+pub(crate) use firewall::ServicePort;
 pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
 pub use patch::ServicePatch;
@@ -117,6 +119,10 @@ pub struct State {
     tokens: OrdMap<TokenId, Arc<StoredToken>>,
     /// The deploy tokens that may read the last output of failed tasks.
     failure_log_tokens: OrdSet<TokenId>,
+    /// The tokens that a recovery has brought back, and that no administrator has readmitted.
+    suspended_tokens: OrdSet<TokenId>,
+    /// The published ports that an upgrade has left outside the firewalls of the nodes.
+    unfiltered_ports: OrdSet<ServicePort>,
     drills: OrdMap<DrillId, Arc<Drill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
@@ -158,6 +164,10 @@ pub enum Operation {
     PutJob(ServiceId, Arc<Job>),
     /// Lets the deploy token that the same entry creates read the last output of failed tasks.
     AllowFailureLogs(TokenId),
+    /// Suspends a token, or readmits it.
+    SetSuspended(TokenId, bool),
+    /// Lets the firewalls of the nodes apply to the ports that an upgrade has left open.
+    FilterAllPorts,
     /// A change to the settings or certificates of routes.
     Route(RouteOperation),
     /// Since when a silent node's containers answer its peers, or `None` if that has ended.
@@ -215,6 +225,11 @@ impl State {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
             Operation::PutJob(id, job) => self.put_job(*id, job, entry),
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
+            Operation::SetSuspended(token, suspended) => self.set_suspended(*token, *suspended),
+            Operation::FilterAllPorts => {
+                self.unfiltered_ports.clear();
+                Ok(())
+            }
             Operation::Route(operation) => self.apply_route_operation(operation, entry),
             Operation::SetServing(node, since) => self.set_serving(*node, *since),
             Operation::SetCondition(node, condition) => self.set_condition(*node, condition),
@@ -242,6 +257,8 @@ pub(crate) enum SnapshotObject {
     Volume(String, Arc<volumes::Volume>),
     Job(ServiceId, Arc<Job>),
     FailureLogToken(TokenId),
+    SuspendedToken(TokenId),
+    UnfilteredPort(ServicePort),
     Stack(stacks::StackRecord),
     Turn(Arc<Turn>),
     Route(RouteOperation),
@@ -264,6 +281,13 @@ impl State {
         self.objects()
             .map(SnapshotObject::Object)
             .chain(failure_log_tokens.map(SnapshotObject::FailureLogToken))
+            .chain(self.suspended_tokens().map(SnapshotObject::SuspendedToken))
+            .chain(
+                self.unfiltered_ports
+                    .iter()
+                    .copied()
+                    .map(SnapshotObject::UnfilteredPort),
+            )
             .chain(encryption.map(SnapshotObject::Encryption))
             .chain(self.route_records().map(SnapshotObject::Route))
             .chain(self.webhook_records().map(SnapshotObject::Webhook))
@@ -298,6 +322,12 @@ impl State {
                 SnapshotObject::Job(id, job) => state.load_job(id, job),
                 SnapshotObject::FailureLogToken(id) => {
                     state.failure_log_tokens.insert(id);
+                }
+                SnapshotObject::SuspendedToken(id) => {
+                    state.suspended_tokens.insert(id);
+                }
+                SnapshotObject::UnfilteredPort(port) => {
+                    state.unfiltered_ports.insert(port);
                 }
                 SnapshotObject::Encryption(setting) => state.encryption = setting,
                 SnapshotObject::Turn(turn) => state.load_turn(turn),

@@ -38,10 +38,33 @@ impl State {
         Ok(())
     }
 
+    /// The tokens that do not work until an administrator readmits them.
+    pub(crate) fn suspended_tokens(&self) -> impl Iterator<Item = TokenId> {
+        self.suspended_tokens.iter().copied()
+    }
+
+    pub(crate) fn is_suspended(&self, id: TokenId) -> bool {
+        self.suspended_tokens.contains(&id)
+    }
+
+    pub(super) fn set_suspended(&mut self, id: TokenId, suspended: bool) -> Result<(), ApplyError> {
+        if self.token(id).is_none() {
+            let object = format!("token {id}");
+            return Err(ApplyError::Missing { object });
+        }
+        if suspended {
+            self.suspended_tokens.insert(id);
+        } else {
+            self.suspended_tokens.remove(&id);
+        }
+        Ok(())
+    }
+
     pub(super) fn index_token(&mut self, id: TokenId, new: Option<Arc<StoredToken>>) {
         if let Some(old) = self.tokens.remove(&id) {
             self.index.token_names.remove(&old.token.spec.name);
             self.failure_log_tokens.remove(&id);
+            self.suspended_tokens.remove(&id);
             self.stacks.grants.remove(&id);
         }
         if let Some(stored) = new {

@@ -100,6 +100,9 @@ pub(crate) struct PortRecord {
     pub(crate) target: u16,
     #[serde(default)]
     pub(crate) address: Option<IpAddr>,
+    /// Whether the node's firewall applies to it. It does not if an older release attached the container.
+    #[serde(default)]
+    pub(crate) filtered: bool,
 }
 
 mod id {
@@ -242,6 +245,7 @@ pub(crate) fn record_of(
         published: port.published,
         target: port.target,
         address: port.address,
+        filtered: true,
     });
     Record::new(endpoints.collect(), outside, ports.collect())
 }

@@ -1,12 +1,14 @@
 //! The DNS records of every network, computed from a view.
 //!
 //! Pure. Names are stored in lower case, and may be qualified with the name of their network.
+//!
+//! Stacks that share a network often have the same short names, such as `db`. A task finds those of its own stack first.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
-use skep_proto::ids::NetworkId;
+use skep_proto::ids::{NetworkId, ServiceId, TaskId};
 use skep_proto::view::{EndpointState, EndpointView, NetworkView, ServiceView, View};
 
 /// The DNS records of all networks on a node.
@@ -35,6 +37,19 @@ struct NetworkRecords {
     network: String,
     addresses: BTreeMap<String, Vec<Ipv4Addr>>,
     names: BTreeMap<Ipv4Addr, String>,
+    /// The stack of each task that has one, by the bits of its ID.
+    #[serde(default)]
+    stack_of: BTreeMap<u128, String>,
+    /// The records of each stack alone.
+    #[serde(default)]
+    stacks: BTreeMap<String, NetworkRecords>,
+}
+
+/// Returns the scope of a container's resolver: its networks, and last its own ID. That ID selects the stack of a task,
+/// and the links of a standalone container, which are in a network of their own.
+pub(crate) fn scope_of(task: TaskId, mut networks: Vec<NetworkId>) -> Vec<NetworkId> {
+    networks.push(NetworkId::new(task.bits()));
+    networks
 }
 
 impl Directory {
@@ -65,15 +80,16 @@ impl Directory {
         self
     }
 
-    /// Resolves a name for a task on these networks; the first network that has it wins. Returns `None` for an unknown
+    /// Resolves a name for a task on these networks; its own stack wins, and then the first network. Returns `None` for an unknown
     /// name, and an empty list for a known name without addresses.
     #[must_use]
     pub fn addresses(&self, scope: &[NetworkId], name: &str) -> Option<&[Ipv4Addr]> {
         let name = name.trim_end_matches('.').to_ascii_lowercase();
-        scope
-            .iter()
-            .filter_map(|id| self.networks.get(id))
-            .find_map(|names| names.find(&name))
+        let networks = || scope.iter().filter_map(|id| self.networks.get(id));
+        let task = scope.last()?.bits();
+        let stack = networks().find_map(|names| names.stack_of.get(&task));
+        let own = networks().filter_map(|names| names.stacks.get(stack?));
+        own.chain(networks()).find_map(|names| names.find(&name))
     }
 
     /// Reverse lookup: returns the name of an address, qualified with its network.
@@ -93,14 +109,44 @@ impl Directory {
 
 impl NetworkRecords {
     fn of(network: &NetworkView) -> Self {
-        let mut names = Self {
-            network: network.name.to_ascii_lowercase(),
-            ..Self::default()
-        };
-        for service in &network.services {
-            names.add_service(service, &network.endpoints);
+        let services = Vec::from_iter(&network.services);
+        let mut all = Self::with(
+            &network.name,
+            &services,
+            &Vec::from_iter(&network.endpoints),
+        );
+
+        let mut stacks: BTreeMap<&str, (Vec<_>, Vec<_>)> = BTreeMap::new();
+        let mut by_service: BTreeMap<ServiceId, &str> = BTreeMap::new();
+        for service in services
+            .into_iter()
+            .filter(|service| !service.stack.is_empty())
+        {
+            stacks.entry(&service.stack).or_default().0.push(service);
+            by_service.insert(service.id, &service.stack);
         }
         for endpoint in &network.endpoints {
+            if let Some(&stack) = by_service.get(&endpoint.service) {
+                stacks.entry(stack).or_default().1.push(endpoint);
+                all.stack_of.insert(endpoint.task.bits(), stack.to_owned());
+            }
+        }
+        for (stack, (services, endpoints)) in stacks {
+            let own = Self::with(&network.name, &services, &endpoints);
+            all.stacks.insert(stack.to_owned(), own);
+        }
+        all
+    }
+
+    fn with(network: &str, services: &[&ServiceView], endpoints: &[&EndpointView]) -> Self {
+        let mut names = Self {
+            network: network.to_ascii_lowercase(),
+            ..Self::default()
+        };
+        for service in services {
+            names.add_service(service, endpoints);
+        }
+        for endpoint in endpoints {
             let known = names
                 .addresses
                 .entry(endpoint.name.to_ascii_lowercase())
@@ -118,7 +164,7 @@ impl NetworkRecords {
             EndpointState::Draining,
             EndpointState::Starting,
         ] {
-            let here = network.endpoints.iter().filter(|one| one.state == state);
+            let here = endpoints.iter().copied().filter(|one| one.state == state);
             names.add_hosts(here);
         }
         names
@@ -139,7 +185,7 @@ impl NetworkRecords {
         }
     }
 
-    fn add_service(&mut self, service: &ServiceView, endpoints: &[EndpointView]) {
+    fn add_service(&mut self, service: &ServiceView, endpoints: &[&EndpointView]) {
         let live: Vec<Ipv4Addr> = endpoints
             .iter()
             .filter(|one| one.service == service.id && one.state == EndpointState::Live)
@@ -168,5 +214,82 @@ impl NetworkRecords {
             self.addresses.get(name)
         };
         self.addresses.get(name).or_else(short).map(Vec::as_slice)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::NodeId;
+
+    use super::*;
+
+    /// Returns a network with a service and a task for each stack and alias. Its number is in its IDs and its addresses.
+    fn network(id: u128, members: &[(u8, &str, &str)]) -> NetworkView {
+        let service = |&(number, stack, alias): &(u8, &str, &str)| ServiceView {
+            id: ServiceId::new(number.into()),
+            name: format!("{stack}_{alias}"),
+            aliases: vec![alias.to_owned()],
+            vip: Some(Ipv4Addr::new(10, 0, 0, number)),
+            stack: stack.to_owned(),
+        };
+        let endpoint = |&(number, ..): &(u8, &str, &str)| EndpointView {
+            task: TaskId::new(number.into()),
+            service: ServiceId::new(number.into()),
+            name: format!("task-{number}"),
+            address: Ipv4Addr::new(10, 0, 1, number),
+            node: NodeId::new(1),
+            state: EndpointState::Live,
+            hostname: None,
+            targets: Vec::new(),
+        };
+        NetworkView {
+            id: NetworkId::new(id),
+            name: "shared".to_owned(),
+            revision: 1,
+            vni: 4096,
+            subnet: "10.0.0.0/16".parse().unwrap(),
+            gateway: Ipv4Addr::new(10, 0, 255, 1),
+            mtu: 1450,
+            internal: false,
+            ingress: false,
+            encrypted: false,
+            endpoints: members.iter().map(endpoint).collect(),
+            services: members.iter().map(service).collect(),
+        }
+    }
+
+    #[test]
+    fn a_name_leads_to_the_own_stack_on_any_network() {
+        let shared = [
+            (1, "a", "web"),
+            (2, "a", "db"),
+            (3, "b", "web"),
+            (4, "b", "db"),
+            (5, "", "tool"),
+            (6, "b", "cache"),
+        ];
+        let second = [(1, "a", "web"), (7, "a", "cache")];
+        let view = View {
+            networks: vec![network(100, &shared), network(101, &second)],
+            ..View::default()
+        };
+        // As the standby process gets it.
+        let stored = serde_json::to_string(&Directory::of(&view).to_stored()).unwrap();
+        let directory = Directory::from(serde_json::from_str::<StoredDirectory>(&stored).unwrap());
+
+        for (task, name, expected) in [
+            (1, "db", &[2][..]),
+            (3, "DB.shared.", &[4]),
+            (3, "tasks.db", &[4]),
+            (1, "cache", &[7]),
+            (1, "b_db", &[4]),
+            (1, "tool", &[5]),
+            (5, "db", &[2, 4]),
+        ] {
+            let scope = scope_of(TaskId::new(task), [100, 101].map(NetworkId::new).into());
+            let found = directory.addresses(&scope, name).unwrap();
+            let numbers = Vec::from_iter(found.iter().map(|address| address.octets()[3]));
+            assert_eq!(numbers, expected, "{name} for task {task}");
+        }
     }
 }

@@ -4,7 +4,6 @@ mod fix;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
 
 use bytes::BytesMut;
 use netlink_packet_core::{
@@ -24,6 +23,7 @@ use netlink_sys::{Socket, SocketAddr};
 use super::probe::FILTER_TABLE;
 use crate::names::TABLE;
 
+pub use crate::kernel::nft_dump::input::{has_legacy_filter, input_filter};
 pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
 
 /// The name prefix of skep's interfaces in the host namespace.
@@ -32,8 +32,6 @@ const INTERFACE_PREFIX: &[u8] = b"skep";
 const RECV_BUFFER_SIZE: usize = 64 * 1024;
 /// The maximum number of parts in a response: about 100,000 rules.
 const MAX_PARTS: usize = 10_000;
-/// The file that lists the tables of legacy iptables.
-const LEGACY: &str = "/proc/net/ip_tables_names";
 /// The table of firewalld.
 pub const FIREWALLD: &str = "firewalld";
 /// The kernel's name for the set lookup expression.
@@ -77,12 +75,6 @@ pub struct Rules {
     pub named: Vec<(String, u16)>,
     /// The tables that have a rule with a set lookup.
     pub with_sets: Vec<String>,
-}
-
-/// Returns whether legacy iptables has a filter table.
-pub fn has_legacy_filter() -> bool {
-    let tables = std::fs::read_to_string(Path::new(LEGACY)).unwrap_or_default();
-    tables.lines().any(|table| table == "filter")
 }
 
 /// Reads the chains and rules of this network namespace from the kernel, noting which mention one of `ports`.

@@ -2,7 +2,7 @@
 
 use crate::host::forwarding::{self, EnabledBy};
 use crate::kernel::{Kernel, KernelError};
-use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, SHARED_PORT, TABLE};
+use crate::names::{ADMISSION_OUT, EGRESS_BRIDGE, GATEWAY, Ns, SHARED_PORT, TABLE};
 use crate::nft::{Edit, Table};
 use crate::plan::host::FORWARDING;
 use crate::reconcile::Config;
@@ -37,7 +37,7 @@ pub async fn remove_all(kernel: &impl Kernel, config: &Config) -> Result<(), Ker
     steps.push(Step::Rules(crate::kernel::contacted::remove_index()));
     steps.extend(seen.policies.iter().copied().map(Step::DropPolicy));
     steps.extend(
-        [GATEWAY, SHARED_PORT, EGRESS_BRIDGE].map(|name| Step::DeleteLink {
+        [GATEWAY, SHARED_PORT, EGRESS_BRIDGE, ADMISSION_OUT].map(|name| Step::DeleteLink {
             name: name.to_owned(),
         }),
     );

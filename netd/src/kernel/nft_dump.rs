@@ -2,6 +2,8 @@
 //!
 //! Attributes are read from the raw messages, so an expression that no library knows cannot fail the read.
 
+pub(crate) mod input;
+
 use std::io;
 
 use bytes::BytesMut;
@@ -64,7 +66,10 @@ impl Object {
 
 /// Returns the content of netd's tables.
 pub(super) fn read(socket: &Socket) -> io::Result<Ruleset> {
-    let mut ruleset = Ruleset::default();
+    let mut ruleset = Ruleset {
+        foreign_input: input::has_legacy_filter(),
+        ..Ruleset::default()
+    };
     let tables = dump(socket, GET_TABLE, ANY_FAMILY, &[])?;
     for table in tables.iter().filter(|it| it.is_ours()) {
         let flags = number(table.get(&[2])).unwrap_or(0);
@@ -137,6 +142,7 @@ fn add_chain(ruleset: &mut Ruleset, chain: &Object) {
         let hook = number(chain.get(&[4, 1]));
         // Debian's default configuration has an empty forward chain. NFTA_CHAIN_USE counts the rules.
         let is_used = number(chain.get(&[6])).is_some_and(|rules| rules > 0);
+        ruleset.foreign_input |= input::is_filter(chain);
         ruleset.foreign_forwarding |=
             routes && is_used && hook.is_some_and(|hook| FORWARDING_HOOKS.contains(&hook));
     } else if let Some(table) = ruleset.tables.get_mut(&chain.family.1) {

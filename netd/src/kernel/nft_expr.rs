@@ -115,6 +115,8 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
             ],
         ),
         Expr::Dnat { address, port } => ("nat", dnat(*address, *port)),
+        Expr::StoreIpv4 { offset, from } => ("payload", store_ipv4(*offset, *from)),
+        Expr::Duplicate { via } => ("dup", vec![number(1, register(*via))]),
         Expr::Masquerade => ("masq", Vec::new()),
         Expr::Immediate { to, bytes } => {
             ("immediate", vec![number(1, register(*to)), value(2, bytes)])
@@ -124,6 +126,18 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
         // The other expressions only move bytes, and the caller encodes them.
         _ => ("", Vec::new()),
     }
+}
+
+fn store_ipv4(offset: u32, from: Reg) -> Vec<DefaultNla> {
+    const INTERNET_CHECKSUM: u32 = 1;
+    const CHECKSUM_OFFSET: u32 = 10;
+    let mut all = payload_range(Header::Network, offset, 2);
+    all.extend([
+        number(5, register(from)),
+        number(6, INTERNET_CHECKSUM),
+        number(7, CHECKSUM_OFFSET),
+    ]);
+    all
 }
 
 fn bitwise(reg: Reg, mask: &[u8], xor: &[u8]) -> (&'static str, Vec<DefaultNla>) {

@@ -395,6 +395,7 @@ mod tests {
             name: "web".to_owned(),
             aliases: Vec::new(),
             vip: vip.map(at),
+            stack: String::new(),
         };
         let network = NetworkView {
             id: FRONT,

@@ -22,6 +22,11 @@ pub(crate) const GATEWAY_PORT: &str = "gw0";
 pub const GATEWAY: &str = "skep-in0";
 /// The egress bridge for containers, in the node's namespace.
 pub const EGRESS_BRIDGE: &str = "skep0";
+/// The ends of the veth pair through which a connection to a published port enters again, once the node's firewall has
+/// admitted it.
+pub const ADMISSION_OUT: &str = "skep-fw0";
+/// See [`ADMISSION_OUT`].
+pub const ADMISSION_IN: &str = "skep-fw1";
 /// The bridge port that carries all containers without a port of their own, and the other end of its veth pair, which
 /// is the parent of their macvlan devices.
 pub const SHARED_PORT: &str = "skep-shared0";

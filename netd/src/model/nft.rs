@@ -268,6 +268,15 @@ pub enum Expr {
         address: Reg,
         port: Option<Reg>,
     },
+    /// Stores two bytes into the IPv4 header, and updates its checksum.
+    StoreIpv4 {
+        offset: u32,
+        from: Reg,
+    },
+    /// Sends an untracked copy of the packet to the next hop in a register.
+    Duplicate {
+        via: Reg,
+    },
     /// Rewrites the source to the address of the outgoing interface.
     Masquerade,
     /// Loads a constant into a register.

@@ -13,6 +13,8 @@ pub struct Ruleset {
     pub(crate) tables: BTreeMap<Family, TableContent>,
     /// Whether a table of another program filters or translates forwarded packets.
     pub(crate) foreign_forwarding: bool,
+    /// Whether another program may drop incoming IPv4 packets.
+    pub(crate) foreign_input: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

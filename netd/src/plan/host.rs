@@ -8,10 +8,14 @@ use ipnet::Ipv4Net;
 use skep_proto::view::{NetworkView, NodeView};
 
 use super::{overlay_port, set};
-use crate::names::{EGRESS_BRIDGE, GATEWAY, GATEWAY_PORT, Mac, Ns, ROUTE_TABLE};
+use crate::names::{
+    ADMISSION_IN, ADMISSION_OUT, EGRESS_BRIDGE, GATEWAY, GATEWAY_PORT, Mac, Ns, ROUTE_TABLE,
+};
 use crate::rules::NodeRules;
+use crate::rules::admission::NEXT_HOP;
 use crate::step::{
-    Forwarding, MAIN_TABLE, NamespaceSnapshot, Peer, RouteKind, RoutingPolicy, Step, TableRoute,
+    Forwarding, MAIN_TABLE, NamespaceSnapshot, Neighbour, Peer, Port, RouteKind, RoutingPolicy,
+    Step, TableRoute,
 };
 
 /// The sysctl that enables routing.
@@ -60,7 +64,68 @@ pub fn settings(rules: &NodeRules) -> Vec<Step> {
             set(&format!("ipv4/conf/{name}/send_redirects"), "0"),
         ]
     };
-    rules.subnets().flat_map(of_device).collect()
+    let mut steps = Vec::from_iter(rules.subnets().flat_map(of_device));
+    if rules.has_firewall {
+        steps.extend(admission_settings());
+    }
+    steps
+}
+
+/// Returns the sysctls of the device on which admitted packets enter.
+#[must_use]
+pub fn admission_settings() -> [Step; 2] {
+    [
+        set(&format!("ipv4/conf/{ADMISSION_IN}/forwarding"), "1"),
+        // Its packets have the source addresses of clients.
+        set(&format!("ipv4/conf/{ADMISSION_IN}/rp_filter"), "2"),
+    ]
+}
+
+/// Returns the steps that set up the veth pair of [`crate::rules::admission`], or remove it from a node without a firewall.
+#[must_use]
+pub fn admission_steps(rules: &NodeRules, seen: &NamespaceSnapshot) -> Vec<Step> {
+    /// Any packet that has arrived fits through.
+    const MTU: u32 = 65_535;
+    const ADDRESS: Ipv4Addr = Ipv4Addr::new(169, 254, 213, 1);
+
+    let exists = seen.links.contains_key(ADMISSION_OUT);
+    if !rules.has_firewall {
+        let name = ADMISSION_OUT.to_owned();
+        return Vec::from_iter(exists.then_some(Step::DeleteLink { name }));
+    }
+
+    let neighbour = Neighbour::container(ADMISSION_OUT, NEXT_HOP);
+    let mut create = vec![Step::AddVeth {
+        name: ADMISSION_OUT.to_owned(),
+        port: Port::None,
+        mtu: MTU,
+        mac: Some(Mac::of_address(ADDRESS)),
+        peer: Peer {
+            ns: Ns::Host,
+            name: ADMISSION_IN.to_owned(),
+            mac: neighbour.mac,
+        },
+    }];
+    let mut configure = Vec::new();
+    // The prefix routes the next hop. The reverse path check refuses all packets of a device without an address.
+    for (name, prefix) in [(ADMISSION_OUT, 30), (ADMISSION_IN, 32)] {
+        create.push(set(&format!("ipv6/conf/{name}/disable_ipv6"), "1"));
+        configure.push(Step::SetUp {
+            name: name.to_owned(),
+        });
+        configure.push(Step::AddAddress {
+            dev: name.to_owned(),
+            address: Ipv4Net::new_assert(ADDRESS, prefix),
+        });
+    }
+    configure.push(Step::PutNeighbour(neighbour));
+
+    if exists {
+        configure.retain(|step| !seen.has(step));
+        return configure;
+    }
+    let name = ADMISSION_OUT.to_owned();
+    [create, configure, vec![Step::AwaitCarrier { name }]].concat()
 }
 
 /// Raises the size of the neighbour table, which all namespaces share. The default of 1,024 is too small if containers,

@@ -30,6 +30,7 @@ use crate::load_balancing::backends::{self, Backends};
 use crate::names::Ns;
 use crate::ports::relay::{Relay, relay_tcp, relay_udp};
 use crate::reconcile::{AttachedTask, CurrentView};
+use crate::rules::BalanceTargets;
 use crate::step::ConntrackFilter;
 
 /// Start of the ephemeral port range. A port in use there may be an outgoing connection rather than a listener.
@@ -469,6 +470,40 @@ pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, Attache
                 to: None,
                 from: address,
             });
+        }
+    }
+}
+
+/// Adds the ports that have backends, and to which the node's firewall applies. The managers decide that for a service.
+pub(crate) fn add_filtered(
+    balanced: &mut BalanceTargets,
+    view: &View,
+    tasks: &BTreeMap<TaskId, AttachedTask>,
+) {
+    let of_services = view.ports.iter();
+    let mut ports = BTreeMap::from_iter(of_services.map(|port| {
+        (
+            (port.protocol, port.published),
+            (port.filtered, port.address),
+        )
+    }));
+    for (task, attached) in tasks {
+        for port in &attached.record.ports {
+            let protocol = if port.udp {
+                Protocol::Udp
+            } else {
+                Protocol::Tcp
+            };
+            let key = (protocol, port.published);
+            let of_service = ports.get(&key).filter(|_| !task.is_standalone());
+            let is_filtered = of_service.map_or(port.filtered, |(is_filtered, _)| *is_filtered);
+            ports.insert(key, (is_filtered, port.address));
+        }
+    }
+
+    for ((protocol, port), (is_filtered, address)) in ports {
+        if is_filtered && balanced.has_port(protocol, port) {
+            balanced.filter_port(protocol, port, address);
         }
     }
 }

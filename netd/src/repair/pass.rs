@@ -358,7 +358,9 @@ impl<'a, K: Kernel> Pass<'a, K> {
             .changed_settings(&Ns::Host, host::settings(&rules))
             .await?;
         let mut damage: Vec<String> = settings.iter().map(describe).collect();
-        if !self.has_rules(&Ns::Host, &whole).await? {
+        let actual = self.netd.kernel.rules(&Ns::Host).await?;
+        self.inner.has_firewall = actual.foreign_input;
+        if !actual.has(&Ruleset::of(&whole)) && !self.has_rules(&Ns::Host, &whole).await? {
             damage.push(format!("rewrite the nftables rules in {}", Ns::Host));
         }
         self.inner.checks.unfinished.append(&mut damage);

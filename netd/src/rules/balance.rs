@@ -63,6 +63,12 @@ impl BalanceTargets {
         Arc::make_mut(&mut self.targets).insert(port_key(protocol, port), tasks);
     }
 
+    /// Whether a published port leads to any task.
+    pub(crate) fn has_port(&self, protocol: Protocol, port: u16) -> bool {
+        let tasks = self.targets.get(&port_key(protocol, port));
+        tasks.is_some_and(|tasks| !tasks.is_empty())
+    }
+
     /// Reorders the targets so that as many as possible keep their slot from `before`. A target that comes or goes then
     /// changes one or two elements, instead of all that follow it.
     pub fn keep_slots(&mut self, before: &Self) {

@@ -13,7 +13,7 @@ use super::expressions::{
     address, arrives_on, base, chain, device, differs, load, local, meta, recreate, reply, rule,
     verdict_map,
 };
-use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, guard, routing};
+use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, admission, guard, routing};
 use crate::names::{EGRESS_BRIDGE, GATEWAY};
 use crate::nft::{Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
 
@@ -38,6 +38,8 @@ pub struct NodeRules {
     pub ipv6_underlay: bool,
     /// Set if the node forwards only container traffic. Holds the bridges of other programs.
     pub restricted_forwarding: Option<BTreeSet<String>>,
+    /// Whether the node has containers, and a firewall that decides about the clients of their ports.
+    pub has_firewall: bool,
 }
 
 impl NodeRules {
@@ -54,7 +56,7 @@ impl NodeRules {
 #[must_use]
 pub fn node(rules: &NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
     let mut edits = recreate(IP);
-    edits.extend(published_ports());
+    edits.extend(published_ports(rules.has_firewall));
     edits.extend(routing::marks(rules));
     edits.extend(routing::masquerade(rules));
     edits.extend(guard::from_containers(rules));
@@ -84,8 +86,11 @@ impl BalanceTargets {
 }
 
 /// Returns the rules for published ports on the node's addresses.
-fn published_ports() -> Vec<Edit> {
+fn published_ports(has_firewall: bool) -> Vec<Edit> {
     let mut edits = maps(BalanceKey::Port);
+    if has_firewall {
+        edits.extend(admission::prepare());
+    }
     edits.extend([
         verdict_map(IP, RESTRICTED, Key::ProtocolPort),
         verdict_map(IP, ADDRESSED, Key::ProtocolPortAddress),
@@ -109,12 +114,13 @@ fn published_ports() -> Vec<Edit> {
     ];
     let to_node = [not_loopback, local(Side::Destination, Test::Equal)].concat();
     for (name, hook) in [("in", Hook::Prerouting), ("out", Hook::Output)] {
+        let is_deferred = has_firewall && hook == Hook::Prerouting;
+        let hook = base(Kind::Nat, hook, NAT_DESTINATION, Policy::Accept);
+        edits.push(chain(IP, name, hook));
+        if is_deferred {
+            edits.extend(admission::defer(name));
+        }
         edits.extend([
-            chain(
-                IP,
-                name,
-                base(Kind::Nat, hook, NAT_DESTINATION, Policy::Accept),
-            ),
             rule(IP, name, [to_node.clone(), addressed.clone()].concat()),
             rule(IP, name, restricted.clone()),
             rule(
@@ -125,15 +131,23 @@ fn published_ports() -> Vec<Edit> {
         ]);
     }
     edits.extend(at_gateways());
+    edits.extend(untranslated(has_firewall, restricted));
+    edits
+}
+
+/// Returns the rules for the packets to published ports that reach the node itself.
+fn untranslated(has_firewall: bool, restricted: Vec<Expr>) -> Vec<Edit> {
+    let priority = if has_firewall { admission::LAST } else { 0 };
+    let hook = base(Kind::Filter, Hook::Input, priority, Policy::Accept);
+    let mut edits = vec![chain(IP, "own", hook)];
+    if has_firewall {
+        edits.extend(admission::admit("own"));
+    }
+
     // While targets change, a packet may briefly miss the map. Drop it so that it is retransmitted; otherwise it would
     // be refused, since the sockets that hold the ports receive only loopback traffic.
     let from_elsewhere = meta(Meta::InterfaceIn, Test::Differs, &device("lo"));
     edits.extend([
-        chain(
-            IP,
-            "own",
-            base(Kind::Filter, Hook::Input, 0, Policy::Accept),
-        ),
         rule(IP, "own", restricted),
         // `kernel::reset` has to see what a client responds to its SYN.
         rule(IP, "own", [reply(), vec![Expr::Accept]].concat()),

@@ -202,7 +202,8 @@ impl Node {
         let ns = task_ns(&task.to_string());
         let upstream = Upstream::new(Arc::clone(&self.forwarder), &ns, record);
         let (kernel, names) = (self.kernel.as_ref(), self.directory.subscribe());
-        let resolver = dns::serve(kernel, &ns, record.scope(), names, upstream, sockets);
+        let scope = dns::scope_of(task, record.scope());
+        let resolver = dns::serve(kernel, &ns, scope, names, upstream, sockets);
         resolver.await.ok().flatten()
     }
 }

@@ -41,6 +41,7 @@ fn view(far_tasks: u8) -> View {
         name: "web".to_owned(),
         aliases: Vec::new(),
         vip: Some(Ipv4Addr::new(10, 0, 1, 2)),
+        stack: String::new(),
     };
     let network = NetworkView {
         id: NET,

@@ -24,6 +24,7 @@ async fn cluster(place: PathBuf) -> World {
     world.add_network(INGRESS, 0, true);
     world.add_network(NET, 1, false);
     world.publish(skep_proto::view::PortView {
+        filtered: true,
         service: WEB,
         protocol: skep_proto::spec::Protocol::Tcp,
         published: 8080,

@@ -63,6 +63,7 @@ fn a_task_cannot_spoof_another_behind_a_published_port() {
         world.machine("client", 9).await;
         world.add_network(INGRESS, 0, true);
         world.publish(PortView {
+            filtered: true,
             service: WEB,
             protocol: Protocol::Tcp,
             published: 8080,

@@ -338,6 +338,11 @@ impl Generator {
                 let is_leased = draw.0.random();
                 (draw.id(), crate::assignment::TaskData { mounts, is_leased })
             }),
+            firewall: self.option(|draw| {
+                let mut filter = crate::firewall::InputFilter::default();
+                filter.udp.blocked = crate::firewall::PortSet::of([(1, draw.0.random())]);
+                filter
+            }),
         }
     }
 
@@ -465,6 +470,7 @@ impl Generator {
                 target: draw.pick(&[80, 8080]),
                 mode: draw.publish_mode(),
                 address: draw.option(Self::ip),
+                filtered: draw.pick(&[false, true]),
             }),
         }
     }
@@ -505,6 +511,7 @@ impl Generator {
                     name: draw.text(),
                     aliases: draw.list(Self::text),
                     vip: draw.option(Self::ipv4),
+                    stack: draw.text(),
                 },
             ),
         }

@@ -245,6 +245,7 @@ impl From<&Report> for wire::Report {
             images: report.images.as_deref().map(Into::into),
             taken_ports: report.taken_ports.as_deref().map(ports_out),
             network: report.network.as_ref().map(Into::into),
+            firewall: report.firewall.as_ref().map(Into::into),
             volumes: report
                 .volumes
                 .clone()
@@ -280,6 +281,7 @@ impl TryFrom<wire::Report> for Report {
             images: from.images.map(Vec::<Digest>::try_from).transpose()?,
             taken_ports: from.taken_ports.map(ports_in).transpose()?,
             network: super::field::optional(from.network, "network")?,
+            firewall: super::field::optional(from.firewall, "firewall")?,
             volumes: from.volumes.map(|volumes| volumes.names),
             data: list(from.data, "data")?,
         })

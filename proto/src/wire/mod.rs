@@ -16,6 +16,7 @@ mod enumeration;
 mod event;
 mod field;
 mod file;
+mod firewall;
 mod hello;
 mod isolation;
 mod methods;

@@ -157,6 +157,7 @@ impl From<&ServiceView> for wire::ServiceView {
             id: service.id.to_bytes(),
             name: service.name.clone(),
             aliases: service.aliases.clone(),
+            stack: service.stack.clone(),
             vip: service.vip.map(|address| address.octets().to_vec()),
         }
     }
@@ -170,6 +171,7 @@ impl TryFrom<wire::ServiceView> for ServiceView {
             id: id(&from.id, "id")?,
             name: from.name,
             aliases: from.aliases,
+            stack: from.stack,
             vip: from.vip.map(|bytes| ipv4(&bytes, "vip")).transpose()?,
         })
     }
@@ -184,6 +186,7 @@ impl From<&PortView> for wire::PortView {
             target: u32::from(port.target),
             mode: wire::PublishMode::from(port.mode).into(),
             address: port.address.map(address_bytes),
+            filtered: port.filtered,
         }
     }
 }
@@ -198,6 +201,7 @@ impl TryFrom<wire::PortView> for PortView {
             published: number(from.published, "published")?,
             target: number(from.target, "target")?,
             mode: enumeration::<wire::PublishMode, _>(from.mode, "mode")?,
+            filtered: from.filtered,
             address: optional_address(from.address, "address")?,
         })
     }

@@ -314,6 +314,9 @@ fn a_service_is_restored_after_the_loss_of_its_node_and_then_of_all_nodes() {
     site.create_counter("db", "node-2", "--stop-grace-period 0s --backup @yearly");
     site.exec(ON, "db", "echo first >/rows/mark");
     site.back_up("db");
+    assert!(site.restic("key list").contains("skep-workers"));
+    let state = site.restic("dump --tag state latest /cluster.sealed | head -n 1");
+    assert_eq!(state.trim(), "skep sealed state 1");
 
     site.cluster.lab.kill("node-2").unwrap();
     site.cluster.until("the task names the command", || {

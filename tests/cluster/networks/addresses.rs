@@ -72,6 +72,7 @@ fn formed() -> Cluster {
     configure(&cluster, "node-1", &nat);
     let init = cluster.skep_output("node-1", &format!("swarm init --advertise-addr {PUBLIC}"));
     assert!(init.code == 0 && init.err.contains("NAT"), "{init:?}");
+    cluster.skep_ok("node-1", "swarm update --encrypt=false");
     let token = cluster.skep_ok("node-1", "swarm join-token -q manager");
     let own = cluster.lab.address("node-2").unwrap();
     let only_data_path = format!(

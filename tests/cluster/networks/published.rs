@@ -118,3 +118,53 @@ fn a_port_that_is_taken_is_refused() {
     );
     assert_eq!(cluster.list("node-1", &["service", "ls"]).len(), 1);
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn the_input_rules_of_a_firewall_decide_who_reaches_a_port() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    let nft =
+        |rules: &str| super::addresses::configure(&cluster, "node-1", &format!("nft '{rules}'"));
+    let worker = cluster.lab.address("node-2").unwrap();
+    nft(&format!(
+        "table inet fw {{ chain input {{ type filter hook input priority 0; policy drop; iif lo accept; \
+         ct state established accept; tcp dport {{ 2377, 8080 }} accept; udp dport 4789 accept; \
+         ip saddr {worker} tcp dport 8081 accept; }}; }}"
+    ));
+    let create = "service create --name web --constraint node.role==manager -p 8080:80 -p 8081:80 \
+                  -p mode=host,published=8082,target=80 skep/hello";
+    cluster.skep_ok("node-1", create);
+
+    let command = "nft insert rule inet fw input tcp dport 8082 accept";
+    cluster.until("status names the blocked port", || {
+        cluster
+            .skep_output("node-1", "status")
+            .out
+            .contains(command)
+    });
+    let updated = cluster.skep_output("node-1", "service update -d --label-add a=b web");
+    assert!(updated.err.contains(command), "{updated:?}");
+
+    let reaches = |machine: &str, port: u16| {
+        let at = SocketAddr::from((cluster.lab.address("node-1").unwrap(), port));
+        let connect =
+            || std::net::TcpStream::connect_timeout(&at, std::time::Duration::from_secs(1));
+        cluster.lab.in_network(machine, connect).unwrap().is_ok()
+    };
+    cluster.until("the allowed clients are served", || {
+        reaches("outside", 8080) && reaches("node-2", 8081)
+    });
+    let body = ask_from(&cluster, "outside", "node-1", 8080).unwrap();
+    let outside = cluster.lab.address("outside").unwrap();
+    assert_eq!(field(&body, "client"), outside.to_string());
+    assert!(!reaches("outside", 8081) && !reaches("outside", 8082) && !reaches("node-2", 8082));
+
+    super::addresses::configure(&cluster, "node-1", command);
+    cluster.until("the opened port is served", || reaches("outside", 8082));
+
+    nft("delete table inet fw");
+    cluster.until("nothing is left without a firewall", || {
+        !super::addresses::configure(&cluster, "node-1", "ip link").contains("skep-fw")
+            && reaches("outside", 8081)
+    });
+}

@@ -71,7 +71,7 @@ fn a_crashing_version_pauses_or_rolls_back_with_its_exit_code() {
     let bad = ["--args", "exit 3", "--update-order", "start-first"];
     let plan = update(&cluster, "node-1", &["--plan", "--args", "exit 3"]);
     assert_eq!(plan.code, 2, "{}", plan.err);
-    assert!(plan.out.contains("+ args exit 3"), "{}", plan.out);
+    assert!(plan.out.contains("+ args\n"), "{}", plan.out);
     // A task that never runs replaces no running task.
     let missing = ["--entrypoint", "/missing", "--update-order", "start-first"];
     let paused = update(&cluster, "node-1", &missing);

@@ -132,7 +132,7 @@ fn a_terminal_shows_progress_bars_for_services_and_pending_tasks() {
 
 #[test]
 #[ignore = "slow tier"]
-fn a_name_resolves_in_its_own_stack_first_or_gets_a_warning() {
+fn a_name_resolves_in_its_own_stack_first_or_is_refused() {
     let cluster = Cluster::up(SKEP, 1, 0);
     cluster.skep_ok("node-1", "network create proxy");
     cluster.skep_ok(
@@ -153,11 +153,12 @@ networks: {proxy: {external: true}}";
     );
 
     folder.write(&file.replace("[default, proxy]", "[proxy]"));
-    let compared = folder.stack(&cluster, &["diff"]);
+    let compared = folder.stack(&cluster, &["deploy"]);
     assert!(
-        compared
-            .err
-            .contains("the name db is ambiguous for shop_check"),
+        compared.code == 15
+            && compared
+                .err
+                .contains("the name db is ambiguous for shop_check"),
         "{compared:?}"
     );
 }

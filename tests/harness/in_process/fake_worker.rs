@@ -260,6 +260,7 @@ fn report(assignment: &Assignment, changed: &[Arc<AssignedTask>]) -> wire::Repor
         networks,
         images: None,
         taken_ports: None,
+        firewall: None,
         network: None,
         volumes: None,
     })

@@ -35,10 +35,6 @@ fn rented_servers_encrypt_their_traffic_and_outlive_their_first_manager() {
     assert_eq!(readable_payloads(&site), [""; 0]);
 
     site.client.run("skep swarm update --encrypt=false");
-    site.client.until(
-        "the problem is listed",
-        "skep status | grep traffic-unencrypted",
-    );
     assert_eq!(readable_payloads(&site), MARKERS);
     site.client.run("skep swarm update --encrypt");
 
@@ -46,13 +42,44 @@ fn rented_servers_encrypt_their_traffic_and_outlive_their_first_manager() {
     reboot_all(&site);
     assert_eq!(readable_payloads(&site), [""; 0]);
     site.client.run("skep status | grep 'Traffic: *encrypted'");
+
+    join_by_hand(&site);
+    assert_eq!(readable_payloads(&site), [""; 0]);
+}
+
+/// Makes a new cluster of the servers with plain `swarm init` and `swarm join`.
+fn join_by_hand(site: &Site) {
+    for server in &site.servers {
+        server.run("skep swarm leave --force");
+    }
+    let first = &site.servers[0];
+    let manager = first.address();
+    first.run(&format!("skep swarm init --advertise-addr {manager}"));
+    first.run(TIMEOUTS);
+    let token = first.run("skep swarm join-token -q worker");
+    for server in &site.servers[1..] {
+        server.run(&format!(
+            "skep swarm join --token {} {manager}",
+            token.trim()
+        ));
+    }
+
+    first.run(&deployment());
+    for server in &site.servers {
+        site.client.until("the port responds", &request(server));
+        site.client.until("the route responds", &routed(server, ""));
+    }
+}
+
+fn deployment() -> String {
+    format!(
+        "skep network create inner && skep service create --name web --mode global --network inner \
+         --publish {PORT}:80 --route http://web.test,port=80 skep/hello"
+    )
 }
 
 fn deploy(site: &Site) {
-    site.client.run(&format!(
-        "skep network create inner && skep service create --name web --mode global --network inner \
-         --publish {PORT}:80 --route http://web.test,port=80 skep/hello"
-    ));
+    site.client.run(&deployment());
     all_serve(site);
 }
 

@@ -129,9 +129,10 @@ impl LocalBackups for Backups {
             .map_err(|reason| Status::invalid_argument(format!("--repository: {reason}")))?;
         let repository = Repository::new(self, request.repository)?;
 
-        let listed = repository.list().await?;
+        let mut listed = repository.list().await?;
+        drop_forgeable(&mut listed.backups, &request.backup);
         let state = select_state(&listed.backups, &request.backup)?;
-        let cluster_state = repository.read_state(&state.id).await?;
+        let cluster_state = repository.read_state(state).await?;
 
         let mut warnings = Vec::new();
         if request.backup.is_empty() {
@@ -179,6 +180,20 @@ impl LocalBackups for Backups {
         let leaving = blocking(move || Ok(volumes.is_leaving(&name)?)).await?;
         Ok(Response::new(wire::InspectBackupSourceResponse { leaving }))
     }
+}
+
+/// Leaves out the states that are not sealed although an earlier one of their cluster is, unless `prefix` names them. Any
+/// worker could have written those. `backups` has the oldest first.
+fn drop_forgeable(backups: &mut Vec<wire::BackupEntry>, prefix: &str) {
+    let mut sealing = std::collections::BTreeSet::new();
+    backups.retain(|entry| {
+        if snapshot::is_sealed(entry) {
+            sealing.insert(entry.cluster.clone());
+            return true;
+        }
+        let is_named = !prefix.is_empty() && entry.id.starts_with(prefix);
+        !entry.service.is_empty() || is_named || !sealing.contains(&entry.cluster)
+    });
 }
 
 /// Returns the newest state whose ID starts with `prefix`, or else the state that belongs to such a backup of a service.
@@ -278,5 +293,20 @@ mod tests {
             ..Default::default()
         };
         assert!(passed_over(&listed, &listed.backups[5])[0].starts_with("db or its secrets"));
+    }
+
+    #[test]
+    fn a_state_that_a_worker_may_have_written_is_restored_only_by_its_id() {
+        let [plain, sealed] = [snapshot::STATE_FILE, snapshot::SEALED_FILE];
+        for (prefix, expected) in [("", "s2"), ("s1", "s1"), ("s3", "s3")] {
+            let states = [("s1", plain), ("s2", sealed), ("s3", plain)];
+            let mut backups = Vec::from(states.map(|(id, file)| wire::BackupEntry {
+                id: id.to_owned(),
+                sources: [(file.to_owned(), 1)].into(),
+                ..Default::default()
+            }));
+            drop_forgeable(&mut backups, prefix);
+            assert_eq!(select_state(&backups, prefix).unwrap().id, expected);
+        }
     }
 }

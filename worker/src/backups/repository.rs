@@ -4,6 +4,8 @@
 //!
 //! Those that only read take no lock, so that neither a lock that a lost machine left nor a read-only repository stops a restore.
 
+mod state;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
@@ -332,21 +334,6 @@ impl<'a> Repository<'a> {
         self.output(job).await.map(drop)
     }
 
-    /// Saves the cluster's state, which is written to no disk.
-    pub(super) async fn save_state(
-        &self,
-        mut entry: wire::BackupEntry,
-        state: Vec<u8>,
-    ) -> Result<wire::SaveSnapshotResponse, BackupError> {
-        entry.sources = [(snapshot::STATE_FILE.to_owned(), state.len() as u64)].into();
-        let job = Job {
-            args: vec![snapshot::STATE_FILE.to_owned()],
-            state: Some(state),
-            ..Job::default()
-        };
-        self.back_up(&entry, job).await
-    }
-
     /// The arguments of `job` end with the paths.
     async fn back_up(
         &self,
@@ -441,12 +428,6 @@ impl<'a> Repository<'a> {
                 .map_err(|error| BackupError::files("restore the holes in", &top, &error))
         })
         .await
-    }
-
-    /// Returns the cluster's state from a snapshot of it.
-    pub(super) async fn read_state(&self, id: &str) -> Result<Vec<u8>, BackupError> {
-        let line = format!("dump --no-lock {} /{}", checked(id)?, snapshot::STATE_FILE);
-        self.output(job(&line, TRANSFER_TIMEOUT)).await
     }
 
     /// Removes snapshots. With `prune`, it then deletes the data that none of the others needs.

@@ -62,8 +62,8 @@ pub(super) struct Job {
     /// It starts with an empty cache, so that it sees only what another machine would.
     pub(super) distrusts_cache: bool,
     pub(super) activity: Arc<Activity>,
-    /// The cluster's state, to be saved.
-    pub(super) state: Option<Vec<u8>>,
+    /// The name and the content of a file in its working directory, which is written to no disk.
+    pub(super) file: Option<(&'static str, Vec<u8>)>,
     pub(super) restores: bool,
     /// It removes the locks that were taken under this host name.
     pub(super) unlocks: Option<String>,
@@ -99,7 +99,7 @@ pub(super) fn lock_host(node: Option<skep_proto::ids::NodeId>) -> String {
 }
 
 /// Returns the password as restic reads it from a file: without the byte order mark that editors on Windows add.
-fn password(repository: &BackupRepository) -> &str {
+pub(super) fn password(repository: &BackupRepository) -> &str {
     skep_proto::text::without_bom(&repository.password).trim()
 }
 
@@ -177,7 +177,7 @@ async fn attend(
 ) -> Result<Ended, BackupError> {
     let mut input = serde_json::to_vec(plan).map_err(not_run)?;
     input.push(b'\n');
-    input.extend(job.state.take().unwrap_or_default());
+    input.extend(job.file.take().unwrap_or_default().1);
     let pipes = child.stdin.take().zip(child.stdout.take());
     let ((stdin, mut stdout), mut stderr) = pipes
         .zip(child.stderr.take())
@@ -445,8 +445,7 @@ fn plan(
         binds: binds(repository, job, &cache, &temporary)?,
         input,
         cacert: repository.cacert.clone(),
-        file: (job.state.as_ref())
-            .map(|state| (snapshot::STATE_FILE.to_owned(), state.len() as u64)),
+        file: (job.file.as_ref()).map(|(name, bytes)| ((*name).to_owned(), bytes.len() as u64)),
         restores: job.restores,
         unlocks: job.unlocks.is_some(),
     })

@@ -14,6 +14,8 @@ pub(super) const LISTENS: &str = "listens";
 const HOLES: &str = "holes";
 /// The file with the cluster's own state.
 pub(super) const STATE_FILE: &str = "cluster.backup";
+/// The file with that state after `keys::seal`.
+pub(super) const SEALED_FILE: &str = "cluster.sealed";
 /// The file with the output of a dump command.
 pub(super) const DUMP_FILE: &str = "dump";
 /// The file with an image, as from `image save`.
@@ -79,6 +81,11 @@ pub(super) fn paths_of(source: &str) -> [String; 2] {
 /// Whether a snapshot holds an image, and is neither a service's backup nor the cluster's state.
 pub(super) fn is_image(entry: &wire::BackupEntry) -> bool {
     entry.service.is_empty() && entry.sources.contains_key(IMAGE_FILE)
+}
+
+/// Whether a snapshot holds a state that only managers can read and write.
+pub(super) fn is_sealed(entry: &wire::BackupEntry) -> bool {
+    entry.service.is_empty() && entry.sources.contains_key(SEALED_FILE)
 }
 
 /// Returns the arguments of `restic backup` that describe a backup.

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::assignment::{Report, TaskData};
+use skep_proto::firewall::InputFilter;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
@@ -42,6 +43,8 @@ struct Inner {
     labels: Option<BTreeMap<String, String>>,
     taken_ports: Vec<(Protocol, u16)>,
     taken_sent: Vec<(Protocol, u16)>,
+    firewall: InputFilter,
+    firewall_sent: InputFilter,
     /// `None` until the network has been checked.
     health: Option<NetworkHealth>,
     health_sent: Option<NetworkHealth>,
@@ -212,6 +215,13 @@ impl Outbox {
         problems.map_or_else(|| labels.clone(), |it| HostProblem::written(labels, it))
     }
 
+    /// Sets the ports that this node's firewall closes.
+    pub(crate) fn set_firewall(&self, filter: InputFilter) {
+        if std::mem::replace(&mut self.inner().firewall, filter.clone()) != filter {
+            self.changed.notify_one();
+        }
+    }
+
     /// Sets the published ports that another program on this node is using.
     pub fn taken_ports(&self, ports: Vec<(Protocol, u16)>) {
         self.inner().taken_ports = ports;
@@ -257,6 +267,7 @@ impl Outbox {
         inner.images = images.clone();
         inner.images_sent = Some(images);
         inner.taken_sent.clear();
+        inner.firewall_sent = InputFilter::default();
         inner.health_sent = None;
         drop(inner);
         self.changed.notify_one();
@@ -291,6 +302,7 @@ impl Outbox {
         let report = Report {
             volumes,
             taken_ports,
+            firewall: (inner.firewall != inner.firewall_sent).then(|| inner.firewall.clone()),
             tasks: inner.tasks.unsent(MAX_TASKS),
             data: inner.data.unsent(usize::MAX),
             networks: inner.networks.unsent(usize::MAX),
@@ -323,6 +335,9 @@ impl Outbox {
             }
             if report.network.is_some() {
                 inner.health_sent = report.network;
+            }
+            if let Some(filter) = report.firewall {
+                inner.firewall_sent = filter;
             }
             if let Some(ports) = report.taken_ports {
                 inner.taken_sent = ports;

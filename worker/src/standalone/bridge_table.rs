@@ -212,6 +212,7 @@ impl BridgeTable {
                 name: member.name.clone(),
                 aliases: [at.aliases.as_slice(), &[task.hostname()]].concat(),
                 vip: None,
+                stack: String::new(),
             })),
             ..empty_view(it)
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::container_id::with_long_id;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
-use skep_proto::spec::{ContainerSpec, PidMode, TaskSpec};
+use skep_proto::spec::{ContainerSpec, LogDriver, PidMode, TaskSpec};
 use skep_proto::standalone::{NetworkMode, StandaloneOptions, StandaloneSpec};
 
 use super::create::{TaskMounts, request};
@@ -48,6 +48,8 @@ impl DebugContainer {
 
         let mut own = TaskSpec::new(container);
         own.limits = of.limits;
+        // What a user reads of the task, such as its secrets, is for that user alone.
+        own.log = Some(LogDriver::none());
         let options = StandaloneOptions {
             network: NetworkMode::Container(task.to_owned()),
             auto_remove: true,

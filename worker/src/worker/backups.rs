@@ -80,6 +80,18 @@ impl NodeBackups for BackupServer {
         Ok(Response::new(wire::OpenRepositoryResponse { created }))
     }
 
+    async fn add_worker_key(
+        &self,
+        request: Request<wire::AddWorkerKeyRequest>,
+    ) -> RpcResult<wire::AddWorkerKeyResponse> {
+        let message = self.admit(request)?;
+        let repository = self.repository(message.repository)?;
+        let password = repository.add_worker_key(message.for_restore).await?;
+        Ok(Response::new(wire::AddWorkerKeyResponse {
+            password: password.unwrap_or_default(),
+        }))
+    }
+
     async fn list_locks(
         &self,
         request: Request<wire::RepositoryRequest>,

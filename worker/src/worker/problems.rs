@@ -11,6 +11,11 @@ impl Worker {
         self.outbox.set_problems(problems);
     }
 
+    /// Tells managers which ports this machine's firewall closes.
+    pub fn set_firewall(&self, filter: skep_proto::firewall::InputFilter) {
+        self.outbox.set_firewall(filter);
+    }
+
     /// Tells managers whether this machine lacks memory.
     pub fn set_memory_pressure(&self, pressure: Option<MemoryPressure>) {
         self.outbox.set_memory_pressure(pressure);

@@ -22,13 +22,11 @@ pub(super) async fn get(client: &Client) -> anyhow::Result<wire::GetEncryptionRe
 
 /// Changes the setting, and waits until all nodes that are up follow it.
 pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
-    if get(client).await?.enabled != enabled {
-        let message = wire::SetEncryptionRequest {
-            enabled,
-            ..Default::default()
-        };
-        client.call(rpc::SET_ENCRYPTION, &message).await?;
-    }
+    let message = wire::SetEncryptionRequest {
+        enabled,
+        ..Default::default()
+    };
+    client.call(rpc::SET_ENCRYPTION, &message).await?;
     wait(client, enabled).await
 }
 

@@ -37,6 +37,7 @@ skep_docker::responses! {
         created_by: String = "CreatedBy",
         expires_at: Option<Value> = "ExpiresAt",
         expired: bool = "Expired",
+        suspended: bool = "Suspended",
         spec: TokenSpec = "Spec",
     }
 

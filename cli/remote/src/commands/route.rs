@@ -170,6 +170,10 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
             args.traefik_exposed_by_default,
         ),
         ("traefik-skip-error-pages", args.traefik_skip_error_pages),
+        (
+            "traefik-entrypoint-option",
+            lines(args.traefik_entrypoint_option),
+        ),
         ("traefik-selector", joined(args.traefik_selector)),
         ("traefik-middleware", lines(args.traefik_middleware)),
     ];

@@ -97,7 +97,7 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
     client.adopt_cluster().await;
     addresses.finish(client).await?;
     if args.force_new_cluster {
-        return backup::report_recovered(&response);
+        return backup::report_recovered(client, &response).await;
     }
     let node = wire::id::<NodeId>(&response.node, "node")?;
     let manager = SocketAddr::try_from(response.advertise.unwrap_or_default())?;
@@ -230,6 +230,7 @@ async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> 
         duration.map(|it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
     };
     let message = wire::UpdateClusterRequest {
+        host_firewall: args.host_firewall,
         heartbeat_ms: millis(args.heartbeat_period),
         down_after_ms: millis(args.down_after),
         orphan_after_ms: millis(args.orphan_after),

@@ -2,11 +2,10 @@
 
 pub(crate) mod args;
 mod certificates;
+mod file;
 
 use std::collections::BTreeSet;
-use std::fs::OpenOptions;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::{Duration, SystemTime};
@@ -31,8 +30,9 @@ use super::rows::{ago, time};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::commands::models::{self, to_json};
 use crate::output::{self, Column};
-use args::{CreateArgs, TokenCommand, TokenLifetime, TokenRoleArg};
+use args::{CreateArgs, ReadmitArgs, TokenCommand, TokenLifetime, TokenRoleArg};
 use certificates::CertificateFiles;
+use file::TokenFile;
 
 /// Runs a `skep token` command.
 pub(crate) async fn run(client: &Client, command: TokenCommand) -> anyhow::Result<ExitCode> {
@@ -44,6 +44,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand) -> anyhow::Resul
         TokenCommand::Ls(args) => ls(client, args).await,
         TokenCommand::Inspect(args) => inspect(client, args).await,
         TokenCommand::Rm(args) => rm(client, args).await,
+        TokenCommand::Readmit(args) => readmit(client, args).await,
     }
 }
 
@@ -145,22 +146,24 @@ async fn create_certificate(
 /// Creates a token. The secret is generated here and shown only to the user; the cluster gets its digest.
 async fn create(client: &Client, args: &CreateArgs) -> anyhow::Result<ExitCode> {
     let (id, secret) = (TokenId::new(rand::random()), rand::random::<[u8; 32]>());
+    let mut output = args.output.as_deref().map(TokenFile::create).transpose()?;
     let response = store(client, args, id, secret_digest(&secret)).await?;
     let token = AccessToken {
         root_digest: wire::digest(&response.root_digest, "root_digest")?.0,
         id,
         secret,
     };
-    let file = match &args.output {
-        None => {
-            output::line(&token.to_string())?;
-            "FILE".to_owned()
-        }
-        Some(path) => {
-            write_token(path, &token)?;
-            path.display().to_string()
-        }
+    let saved = match &mut output {
+        Some(file) => file.write(&token),
+        // Unlike for other output, a reader that has gone away is an error.
+        None => writeln!(std::io::stdout(), "{token}").context("cannot print the token"),
     };
+    if let Err(error) = saved {
+        return Err(take_back(client, id, error).await);
+    }
+
+    let file = args.output.as_deref().unwrap_or(Path::new("FILE"));
+    let file = file.display();
     let until = validity(&response);
     output::notice(&format!(
         "Token \"{}\" is valid {until}. It is not shown again. To use it, run on the client machine:\n\n    skep \
@@ -171,19 +174,18 @@ async fn create(client: &Client, args: &CreateArgs) -> anyhow::Result<ExitCode> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn write_token(path: &Path, token: &AccessToken) -> anyhow::Result<()> {
-    let mut options = OpenOptions::new();
-    let file = options.write(true).create_new(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| {
-        file.write_all(format!("{token}\n").as_bytes())?;
-        file.sync_all()
-    });
-    written.with_context(|| {
-        format!(
-            "cannot write {}; the token was created but its secret is lost: remove it with skep token rm",
-            path.display()
-        )
-    })
+/// Removes a token whose secret could not be saved, and returns the error for the user.
+async fn take_back(client: &Client, id: TokenId, error: anyhow::Error) -> anyhow::Error {
+    let message = wire::RemoveTokenRequest {
+        reference: id.to_string(),
+        ..Default::default()
+    };
+    match client.call(rpc::REMOVE_TOKEN, &message).await {
+        Ok(_) => error.context("no token was created"),
+        Err(failed) => error.context(format!(
+            "the token exists without its secret, and cannot be removed ({failed}); run: skep token rm {id}"
+        )),
+    }
 }
 
 /// A token in a list.
@@ -212,6 +214,8 @@ struct TokenRow {
     /// `None` if it never expires.
     expires: Option<String>,
     expired: bool,
+    /// A recovery has brought it back, and it does not work until it is readmitted.
+    suspended: bool,
 }
 
 impl TokenRow {
@@ -240,6 +244,7 @@ impl TokenRow {
             by: token.by.clone(),
             expires: token.expires.map(time),
             expired: token.expired(super::rows::wall_time()),
+            suspended: all.suspended.contains(&token.id.to_bytes()),
         }
     }
 }
@@ -255,6 +260,7 @@ const COLUMNS: &[Column<TokenRow>] = &[
     ("CREATED", |row, _| ago(&row.created)),
     ("BY", |row, _| row.by.clone()),
     ("EXPIRES", |row, _| match (&row.expires, row.expired) {
+        (_, false) if row.suspended => "suspended".to_owned(),
         (None, _) => "never".to_owned(),
         (Some(at), false) => at.clone(),
         (Some(at), true) => format!("expired {}", ago(at)),
@@ -302,6 +308,7 @@ fn details(token: &Token, row: &TokenRow) -> Value {
         created_by: row.by.clone(),
         expires_at: token.expires.map(docker_time),
         expired: row.expired,
+        suspended: row.suspended,
         spec: models::TokenSpec {
             name: row.name.clone(),
             role: row.role,
@@ -326,4 +333,33 @@ async fn rm(client: &Client, args: RemoveArgs) -> anyhow::Result<ExitCode> {
         Ok(output::line(&reference)?)
     })
     .await
+}
+
+async fn readmit(client: &Client, args: ReadmitArgs) -> anyhow::Result<ExitCode> {
+    for_each(&args.tokens, |reference| async move {
+        let message = wire::ReadmitTokenRequest {
+            reference: reference.clone(),
+            ..Default::default()
+        };
+        client.call(rpc::READMIT_TOKEN, &message).await?;
+        Ok(output::line(&reference)?)
+    })
+    .await
+}
+
+/// Tells the user which tokens a recovery has suspended.
+pub(super) async fn name_suspended(client: &Client) {
+    // The recovery has succeeded whatever this query does, and `skep status` names them too.
+    let Ok(all) = list(client).await else { return };
+    let tokens = all.tokens.iter().cloned().flat_map(Token::try_from);
+    let rows = tokens.map(|token| TokenRow::of(&token, &all));
+    let suspended = rows.filter(|row| row.suspended && !row.expired);
+    let names = Vec::from_iter(suspended.map(|row| format!("{} ({})", row.name, row.role)));
+    if !names.is_empty() {
+        output::notice(&format!(
+            "These access tokens are suspended, because they may have been revoked since: {}\nLet each work again with \
+             skep token readmit NAME, or remove it with skep token rm NAME.\n",
+            names.join(", ")
+        ));
+    }
 }

@@ -114,9 +114,7 @@ async fn build_plan(
         }
     }
     if stage == Stage::Before {
-        for warning in ambiguity::warnings(desired, &present) {
-            session.observer.notice(&format!("Warning: {warning}"));
-        }
+        ambiguity::check(desired, &present)?;
         if !prune {
             for warning in renames::check(&plan)? {
                 session.observer.notice(&format!("Warning: {warning}"));

@@ -135,3 +135,22 @@ fn a_node_that_loses_wireguard_gets_no_task() {
     let nodes = Vec::from_iter(world.state.tasks().filter_map(|task| task.node));
     assert_eq!(nodes, [NodeId::new(1)]);
 }
+
+#[test]
+fn a_public_address_turns_encryption_on_unless_a_user_has_turned_it_off() {
+    let public = IpAddr::from([203, 0, 113, 1]);
+    for allows_cleartext in [false, true] {
+        let mut world = able_world();
+        assert!(!is_needed(&world.state, None) && is_needed(&world.state, Some(public)));
+        if allows_cleartext {
+            world.set_encryption(false);
+        }
+
+        world.edit_node(1, |node| node.address = IpAddr::from([203, 0, 113, 1]));
+        for _ in 0..4 {
+            advanced(&mut world, |_| ());
+        }
+        let expected = if allows_cleartext { Off } else { On };
+        assert_eq!(world.state.encryption().stage, expected);
+    }
+}

@@ -1,6 +1,6 @@
 //! Compares the protection of routes, and finds the sites that have less of it over HTTP than over HTTPS. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::route::Route;
 
@@ -25,16 +25,16 @@ pub(super) fn is_kept(old: &Route, new: &Route) -> bool {
             || old.options.forward_auth == new.options.forward_auth)
 }
 
-/// Returns a note for each `http://` route that lacks a restriction which its requests have over HTTPS, by URL.
+/// Returns the URLs of the `http://` routes that lack a restriction which their requests have over HTTPS.
 pub(super) fn weaker_over_http<'a>(
     routes: impl Iterator<Item = &'a Route> + Clone,
-) -> BTreeMap<String, String> {
+) -> BTreeSet<String> {
     let mut secure: BTreeMap<&str, Vec<&Route>> = BTreeMap::new();
     for route in routes.clone().filter(|route| route.tls.is_some()) {
         secure.entry(&route.host).or_default().push(route);
     }
 
-    let mut notes = BTreeMap::new();
+    let mut weaker = BTreeSet::new();
     for plain in routes.filter(|route| route.tls.is_none() && route.port != 0) {
         let of_host = |host: &str| {
             let covering = secure
@@ -46,15 +46,10 @@ pub(super) fn weaker_over_http<'a>(
             covering.max_by_key(|route| route.prefix().len())
         };
         let of_wildcard = || of_host(&format!("*.{}", plain.host.split_once('.')?.1));
-        if let Some(other) = of_host(&plain.host)
-            .or_else(of_wildcard)
-            .filter(|other| !is_kept(other, plain))
-        {
-            let what = dropped(other, plain).unwrap_or("the same login and allow list");
-            let url = plain.url();
-            let note = format!("{url} is served without {what} that {} has", other.url());
-            notes.insert(url, note);
+        let other = of_host(&plain.host).or_else(of_wildcard);
+        if other.is_some_and(|other| !is_kept(other, plain)) {
+            weaker.insert(plain.url());
         }
     }
-    notes
+    weaker
 }

@@ -102,11 +102,28 @@ impl<'a> Sites<'a> {
                 .into_iter()
                 .map(|(owner, _)| (owner, readings.of(owner.spec)));
             sites.add_traefik(&Vec::from_iter(read));
+            sites.redirect_weaker_http();
         }
-        let notes = protection::weaker_over_http(sites.routes.iter().map(|(_, route)| route));
-        sites.notes.extend(notes);
         sites.note_shared_cookies();
         sites
+    }
+
+    /// Under Traefik, an entrypoint that redirects may have kept all requests from such a router. A `--route` is meant as
+    /// it is written.
+    fn redirect_weaker_http(&mut self) {
+        let weaker = protection::weaker_over_http(self.routes.iter().map(|(_, route)| route));
+        self.routes.retain_mut(|(owner, route)| {
+            let url = route.url();
+            if owner.spec.options().routing.has_label || !weaker.contains(&url) {
+                return true;
+            }
+            let redirect = format!("{url},exact={},{}", route.exact, traefik::TO_HTTPS);
+            let note = format!(
+                "{url} redirects to HTTPS, because it lacks a login or an allow list that HTTPS has"
+            );
+            self.notes.insert(url, note);
+            redirect.parse().map(|redirect| *route = redirect).is_ok()
+        });
     }
 
     /// Two services that set one sticky cookie keep replacing each other's.

@@ -2,6 +2,7 @@
 //!
 //! A service is served whole or not at all: without its router for `/admin`, the one for `/` would get those requests.
 
+mod entrypoints;
 mod error_page;
 mod headers;
 mod middleware;
@@ -19,6 +20,8 @@ use skep_proto::spec::ServiceSpec;
 
 use crate::state::State;
 use crate::state::routes::Settings;
+use entrypoints::Entrance;
+pub(crate) use entrypoints::with_options;
 use middleware::{Chain, Definitions};
 pub(super) use unserved::guarded_paths;
 
@@ -29,7 +32,7 @@ type Options<'a> = BTreeMap<String, &'a str>;
 const ROUTERS: &str = "traefik.http.routers.";
 const MIDDLEWARES: &str = "traefik.http.middlewares.";
 const SERVICES: &str = "traefik.http.services.";
-const TO_HTTPS: &str = "permanent-redirect=^http://([^/:]+)[^/]* https://${1}";
+pub(super) const TO_HTTPS: &str = "permanent-redirect=^http://([^/:]+)[^/]* https://${1}";
 /// A route needs a port or a redirect. This one matches no URL, so the requests get 404 and no wider route has them.
 const NO_TASKS: &str = "redirect=^$ /";
 
@@ -336,14 +339,26 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Whether a router has a listed entrypoint for HTTP, and for HTTPS.
-    fn schemes(&self, router: &Options<'_>) -> Result<[bool; 2], String> {
-        let mut named = Vec::from_iter(items(
-            router.get("entrypoints").copied().unwrap_or_default(),
-        ));
+    /// The entrypoints that a router names, or else the default ones.
+    fn entrypoints<'r>(&'r self, router: &'r Options<'_>) -> Vec<&'r str> {
+        let named = router.get("entrypoints").copied().unwrap_or_default();
+        let mut named = Vec::from_iter(items(named));
         if named.is_empty() {
             named.extend(self.settings.default_entrypoints.iter().map(String::as_str));
         }
+        named
+    }
+
+    fn entrance(&self, router: &Options<'_>) -> Result<Entrance<'a>, entrypoints::Unsupported> {
+        let listed = || self.settings.entrypoints.iter().flatten();
+        let mut used = self.entrypoints(router);
+        used.retain(|name| listed().any(|listed| listed == name));
+        Entrance::of(self.settings, &used)
+    }
+
+    /// Whether a router has a listed entrypoint for HTTP, and for HTTPS.
+    fn schemes(&self, router: &Options<'_>) -> Result<[bool; 2], String> {
+        let named = self.entrypoints(router);
         if named.is_empty() {
             return Err("it names no entrypoints; choose them with: skep route config --traefik-default-entrypoint NAME".to_owned());
         }
@@ -361,6 +376,10 @@ impl<'a> Reader<'a> {
     ) -> Result<Vec<String>, String> {
         let mut has_tls = false;
         let mut chain = Chain::default();
+        let entrance = self.entrance(router).map_err(|why| why.to_string())?;
+        for name in &entrance.middlewares {
+            chain.add(name, self.definitions())?;
+        }
         for (option, value) in router {
             match (&**option, *value) {
                 ("rule" | "entrypoints" | "service" | "rulesyntax", _) => {}
@@ -386,7 +405,7 @@ impl<'a> Reader<'a> {
         // Without `tls`, Traefik gives such a router no request over HTTPS, even if it is on all entrypoints.
         let only_redirects = target.is_none() && chain.redirects_to_https && http && !has_tls;
         let schemes = [
-            ("http", http && !redirects),
+            ("http", http && !redirects && !entrance.redirects),
             ("https", https && !only_redirects),
         ];
         let target = target.unwrap_or_else(|| NO_TASKS.to_owned());
@@ -407,6 +426,10 @@ impl<'a> Reader<'a> {
             if redirects {
                 redirected.push(format!("https://{url},port=1").parse::<Route>()?.url());
             }
+        }
+        if entrance.redirects && !https {
+            let why = "its entrypoint redirects all requests, so the Traefik router is not served";
+            reading.warnings.push(format!("{rule}: {why}"));
         }
         reading.needs.extend(chain.needs);
         Ok(redirected)

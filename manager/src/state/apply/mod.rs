@@ -169,6 +169,7 @@ impl State {
         cluster.version = self.meta.index;
         if let Some(old) = self.cluster.replace(Arc::new(cluster)) {
             self.track_cluster(&old);
+            self.keep_ports_open(&old);
         }
         self.mark(Mark::Cluster);
         Ok(())

@@ -28,7 +28,7 @@ const DEFAULTS: [(&str, &str); 10] = [
 ];
 
 /// The settings that are stored only while they are set. The records of feature level 7 lack them.
-const LATER: [&str; 13] = [
+const LATER: [&str; 14] = [
     "access-log",
     "access-log-driver",
     "access-log-opt",
@@ -38,6 +38,7 @@ const LATER: [&str; 13] = [
     "health-path",
     "proxy-protocol",
     "traefik-default-entrypoint",
+    "traefik-entrypoint-option",
     "traefik-exposed-by-default",
     "traefik-middleware",
     "traefik-selector",
@@ -82,6 +83,8 @@ pub struct Settings {
     pub(crate) entrypoints: [Vec<String>; 2],
     /// Those of a router that names none.
     pub(crate) default_entrypoints: Vec<String>,
+    /// What Traefik does for all routers of an entrypoint, by `ENTRYPOINT.OPTION` in lower case.
+    pub(crate) entrypoint_options: BTreeMap<String, String>,
     /// The labels that only select an instance of Traefik, as `KEY` or `KEY=VALUE`.
     pub(crate) selectors: Vec<String>,
     /// The middlewares that no service defines, as labels without their common prefix.
@@ -104,6 +107,7 @@ impl Default for Settings {
             roots: Vec::new(),
             entrypoints: Default::default(),
             default_entrypoints: Vec::new(),
+            entrypoint_options: BTreeMap::new(),
             selectors: Vec::new(),
             middlewares: BTreeMap::new(),
             proxy_protocol: Vec::new(),
@@ -192,6 +196,11 @@ impl Settings {
             }
             "traefik-default-entrypoint" => {
                 self.default_entrypoints = items.map(str::to_owned).collect()
+            }
+            "traefik-entrypoint-option" => {
+                let options = pairs(text)?.into_iter();
+                let options = options.map(|(key, value)| (key.to_ascii_lowercase(), value));
+                self.entrypoint_options = options.collect();
             }
             "traefik-selector" => self.selectors = items.map(str::to_owned).collect(),
             "traefik-middleware" => self.middlewares = middlewares(text)?,

@@ -40,6 +40,7 @@ fn directory(tasks: u128) -> Directory {
         name: "Web".to_owned(),
         aliases: vec!["www".to_owned()],
         vip: Some(Ipv4Addr::new(10, 0, 1, 2)),
+        stack: String::new(),
     };
     let network = NetworkView {
         id: NET,

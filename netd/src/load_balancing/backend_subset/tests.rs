@@ -66,6 +66,7 @@ impl Node {
             name: "web".to_owned(),
             aliases: Vec::new(),
             vip: Some(VIP),
+            stack: String::new(),
         };
         let network = NetworkView {
             id: NET,

@@ -233,6 +233,7 @@ impl World {
             name: "web".to_owned(),
             aliases: vec!["www".to_owned()],
             vip: (!ingress).then_some(VIP),
+            stack: String::new(),
         };
         self.view.networks.push(NetworkView {
             id,
@@ -395,6 +396,7 @@ pub async fn published(path: PathBuf, tasks: &[(u8, usize)]) -> World {
     for protocol in [Protocol::Tcp, Protocol::Udp] {
         let mode = PublishMode::Ingress;
         let port = PortView {
+            filtered: true,
             service: WEB,
             protocol,
             published: 8080,

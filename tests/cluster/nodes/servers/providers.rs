@@ -95,7 +95,11 @@ fn bootstrap_behind_nat(encrypts: bool) {
     ] {
         assert!(text.contains(expected), "{text}");
     }
-    assert_eq!(text.contains("is not encrypted"), !encrypts, "{text}");
+    assert_eq!(
+        text.contains("turning on the encryption"),
+        encrypts,
+        "{text}"
+    );
     servers.run("node-3", "echo node-2 >/proc/sys/kernel/hostname");
     servers.says(
         CLIENT,

@@ -183,6 +183,7 @@ fn accepting() -> View {
         services: Vec::new(),
     };
     let port = PortView {
+        filtered: true,
         service,
         protocol: Protocol::Tcp,
         published: 80,

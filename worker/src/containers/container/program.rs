@@ -55,7 +55,13 @@ impl Root<'_> {
                 },
             }
         }
-        Err(ExecError::new(format!("cannot run {command}: {cause}")))
+        // The error becomes an event and a notification, and a whole shell line may hold a password.
+        let program = command.split([' ', '\t', '\n', '=']).next();
+        let program = program.unwrap_or_default();
+        if program != command {
+            cause += "; the whole command line was given as one word";
+        }
+        Err(ExecError::new(format!("cannot run {program}: {cause}")))
     }
 
     /// Whether the image has a directory at a path; `None` if it has nothing there, or a mount hides it.

@@ -110,6 +110,16 @@ async fn diagnose(client: &Client, nodes: Vec<Node>) -> anyhow::Result<(Vec<Outc
         }))
         .await;
     }
+
+    // A refusal is about the caller, and says nothing of a node.
+    let mut errors = outcomes
+        .iter()
+        .filter_map(|(_, result)| result.as_ref().err());
+    if let Some(refusal) =
+        errors.find(|error| matches!(error.code, Code::PermissionDenied | Code::Unauthenticated))
+    {
+        return Err(refusal.clone().into());
+    }
     Ok((outcomes, data_path))
 }
 

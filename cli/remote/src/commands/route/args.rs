@@ -121,6 +121,10 @@ pub(crate) struct ConfigArgs {
     /// Serve routers without their middleware errors, so that clients see the tasks' own errors (default off).
     #[arg(long, value_name = "on|off")]
     pub traefik_skip_error_pages: Option<String>,
+    /// What Traefik does for all routers of an entrypoint, such as websecure.http.middlewares=staff; '' for nothing
+    /// [default: from the arguments of Traefik's service].
+    #[arg(long, value_name = "ENTRYPOINT.OPTION=VALUE")]
+    pub traefik_entrypoint_option: Option<Vec<String>>,
     /// Accept this label that selects an instance of Traefik, such as constraint-label=traefik-public.
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub traefik_selector: Option<Vec<String>>,

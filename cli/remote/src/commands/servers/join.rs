@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_proto::cluster::ClusterSpec;
-use skep_proto::encryption::is_public;
 use skep_proto::ids::ClusterId;
 use skep_proto::node::{Node, NodeState, Role};
 use skep_proto::wire;
@@ -84,7 +83,7 @@ pub(super) async fn bootstrap(
         store.create_ssh(name, "Created by skep swarm bootstrap", &endpoint)?;
     }
     ssh::adopt_cluster(&manager, name).await?;
-    let encrypted = set_encryption(first, &manager, &layout).await;
+    let encrypted = set_encryption(first, &manager, &layout, args.encrypt).await;
     encrypted.with_context(|| first.stopped())?;
     let nodes = admit::all(&manager, &hosts, addresses, managers, machines.timeout).await?;
     for (host, node) in hosts.iter().zip(nodes) {
@@ -97,22 +96,19 @@ pub(super) async fn bootstrap(
 }
 
 /// Runs before the other machines join, so that the overlay test takes the path of later traffic.
-async fn set_encryption(first: &Host, manager: &Client, layout: &Layout) -> anyhow::Result<()> {
+async fn set_encryption(
+    first: &Host,
+    manager: &Client,
+    layout: &Layout,
+    asked: Option<bool>,
+) -> anyhow::Result<()> {
     if layout.encrypts {
         first.say("turning on the encryption of all traffic between nodes");
+    } else if asked.is_none() {
+        // To turn it off would allow cleartext also to the nodes with public addresses that join later.
+        return Ok(());
     }
-    warn_of_cleartext(layout);
     encryption::set(manager, layout.encrypts).await
-}
-
-fn warn_of_cleartext(layout: &Layout) {
-    let mut addresses = layout.addresses.iter();
-    if !layout.encrypts && addresses.any(|address| is_public(address.ip())) {
-        output::notice(
-            "Warning: traffic between nodes is not encrypted, although they use public addresses; to encrypt it: skep \
-             swarm update --encrypt",
-        );
-    }
 }
 
 async fn select_context(store: &Store, name: &str, options: &TargetOptions) -> anyhow::Result<()> {
@@ -183,7 +179,6 @@ pub(super) async fn add(
         ));
     }
     let layout = preflight::check(&hosts, &target, machines, Some(&manager)).await?;
-    warn_of_cleartext(&layout);
     let addresses = layout.addresses;
     install(&hosts).await?;
     take_votes_of_predecessors(&manager, &hosts, &addresses).await?;

@@ -1,43 +1,82 @@
 //! Lists the differences between two specs. Pure.
 
+use skep_proto::conceal;
 use skep_proto::spec::ServiceSpec;
 
 use super::networks::NetworkNames;
-use super::options::{CliOption, typed};
+use super::options::typed;
 
-/// Returns a line for each changed option: `image: old -> new`, or `+ env A=1` and `- env A=1` for added and removed
-/// values.
+/// The options whose value is a command line.
+const COMMANDS: [&str; 3] = ["args", "entrypoint", "health-cmd"];
+
+/// One option of a service.
+#[derive(PartialEq)]
+struct Setting {
+    name: String,
+    value: String,
+    /// The value without what may be a password.
+    shown: String,
+}
+
+impl Setting {
+    fn line(&self, sign: char) -> String {
+        let line = format!("{sign} {} {}", self.name, self.shown);
+        line.trim_end().to_owned()
+    }
+}
+
+fn settings(spec: &ServiceSpec, names: &NetworkNames) -> Vec<Setting> {
+    let concealed = typed(&conceal::settings(spec), names);
+    let mut settings = Vec::new();
+    for ((name, value), (_, mut shown)) in typed(spec, names).into_iter().zip(concealed) {
+        if COMMANDS.contains(&name.as_str()) {
+            shown.clear();
+        }
+        settings.push(Setting { name, value, shown });
+    }
+    settings
+}
+
+/// Returns the lines for the values of one option that were removed and added.
+fn lines_of(removed: &[&Setting], added: &[&Setting]) -> Vec<String> {
+    if let ([old], [new]) = (removed, added)
+        && old.shown != new.shown
+        && old.name != "env"
+    {
+        return vec![format!("{}: {} -> {}", old.name, old.shown, new.shown)];
+    }
+
+    let is_in = |setting: &Setting, others: &[&Setting]| {
+        others.iter().any(|other| other.shown == setting.shown)
+    };
+    let gone = removed.iter().filter(|old| !is_in(old, added));
+    let present = added
+        .iter()
+        .map(|new| new.line(if is_in(new, removed) { '~' } else { '+' }));
+    gone.map(|old| old.line('-')).chain(present).collect()
+}
+
+/// Returns a line for each changed option: `image: old -> new`, or `+ env A`, `- env A` and `~ env A` for what is added,
+/// removed and changed. No line has a value that may be a password.
 pub(crate) fn differences(
     old: &ServiceSpec,
     new: &ServiceSpec,
     names: &NetworkNames,
 ) -> Vec<String> {
-    let (before, after) = (typed(old, names), typed(new, names));
-    let gone: Vec<&CliOption> = before.iter().filter(|it| !after.contains(it)).collect();
-    let come: Vec<&CliOption> = after.iter().filter(|it| !before.contains(it)).collect();
-    let mut names: Vec<&str> = Vec::new();
-    for (name, _) in gone.iter().chain(&come) {
-        if !names.contains(&name.as_str()) {
-            names.push(name);
-        }
-    }
+    let [before, after] = [old, new].map(|spec| settings(spec, names));
+    let removed = Vec::from_iter(before.iter().filter(|setting| !after.contains(setting)));
+    let added = Vec::from_iter(after.iter().filter(|setting| !before.contains(setting)));
+
+    let mut done: Vec<&str> = Vec::new();
     let mut lines = Vec::new();
-    for name in names {
-        let of = |typed: &[&CliOption]| -> Vec<String> {
-            let own = typed.iter().filter(|(other, _)| other == name);
-            own.map(|(_, value)| value.clone()).collect()
-        };
-        match (&of(&gone)[..], &of(&come)[..]) {
-            ([old], [new]) => lines.push(format!("{name}: {old} -> {new}")),
-            (gone, come) => {
-                let line = |sign: char, value: &String| {
-                    let line = format!("{sign} {name} {value}");
-                    line.trim_end().to_owned()
-                };
-                lines.extend(gone.iter().map(|value| line('-', value)));
-                lines.extend(come.iter().map(|value| line('+', value)));
-            }
+    for Setting { name, .. } in removed.iter().chain(&added) {
+        if done.contains(&name.as_str()) {
+            continue;
         }
+        done.push(name);
+        let [removed, added] = [&removed, &added]
+            .map(|all| Vec::from_iter(all.iter().copied().filter(|other| other.name == *name)));
+        lines.extend(lines_of(&removed, &added));
     }
     if lines.is_empty() && old != new {
         lines.push("the order of list entries".to_owned());
@@ -50,7 +89,7 @@ mod tests {
     use std::time::Duration;
 
     use skep_proto::ids::NetworkId;
-    use skep_proto::spec::{ContainerSpec, Mode, NetworkUse, TaskSpec};
+    use skep_proto::spec::{ContainerSpec, LogDriver, Mode, NetworkUse, TaskSpec};
 
     use super::*;
 
@@ -72,14 +111,49 @@ mod tests {
             differences(&old, &new, &names),
             [
                 "image: nginx:1.27 -> nginx:1.28",
-                "- env B=1",
-                "+ env C=1",
-                "+ env D=1",
+                "- env B",
+                "+ env C",
+                "+ env D",
                 "replicas: 1 -> 3",
                 "+ read-only",
                 "+ lost-after 1m30s",
             ]
         );
+    }
+
+    #[test]
+    fn a_value_that_may_be_a_password_is_named_and_not_shown() {
+        let with = |password: &str| {
+            let pair = |name: &str| (name.to_owned(), password.to_owned());
+            let mut container = ContainerSpec::new("db");
+            container.args = vec![format!("-p{password}")];
+            container.entrypoint = vec![password.to_owned()];
+            container.env = vec![format!("URL=pg://shop:{password}@db")];
+            let mut spec = ServiceSpec::new("db", TaskSpec::new(container));
+            spec.labels.extend([pair("skep.backup-dump")]);
+            spec.task.log = Some(LogDriver {
+                name: "gelf".to_owned(),
+                options: [pair("tag")].into(),
+            });
+            spec
+        };
+        let names = NetworkNames::default();
+        assert_eq!(
+            differences(&with("sesame-1"), &with("sesame-2"), &names),
+            [
+                "~ args",
+                "~ entrypoint",
+                "~ env URL",
+                "~ label skep.backup-dump=(hidden)",
+                "~ log-opt tag=(hidden)",
+            ]
+        );
+
+        let bare = ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("db")));
+        for (old, new) in [(&bare, &with("sesame")), (&with("sesame"), &bare)] {
+            let lines = differences(old, new, &names);
+            assert!(lines.len() == 6 && !lines.concat().contains("sesame"));
+        }
     }
 
     #[test]

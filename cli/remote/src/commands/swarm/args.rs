@@ -225,8 +225,12 @@ pub(crate) struct ClusterArgs {
     #[arg(long, value_name = "VALUE", value_parser = option_parser(&ON_VOLUME_LOSS))]
     pub on_volume_loss: Option<String>,
     /// Encrypt all traffic between nodes with WireGuard: routes, published ports and overlay networks. No task restarts.
+    /// This is the default once a node has a public address; =false allows cleartext.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub encrypt: Option<bool>,
+    /// Let the firewalls of the nodes also apply to the ports that were published before skep 0.5.0.
+    #[arg(long)]
+    pub host_firewall: bool,
 }
 
 /// Arguments of `skep swarm unlock-key`.

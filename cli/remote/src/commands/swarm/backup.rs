@@ -16,7 +16,7 @@ use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
 use super::backup_file::Backup;
 use crate::commands::client::Client;
-use crate::commands::{encryption, rows};
+use crate::commands::{encryption, token};
 use crate::output;
 use skep_machine::listen_addr::AddressArgs;
 
@@ -152,7 +152,6 @@ async fn send(
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     let ports = &backup.control_ports;
     let port = listen.port();
-    let tokens = tokens_warning(&backup);
     if let Some(former) = ports.first().filter(|_| !ports.contains(&port)) {
         output::notice(&format!(
             "Warning: this manager will listen on port {port}, but the cluster's nodes look for it on port {former}; \
@@ -168,7 +167,6 @@ async fn send(
     let response = client
         .upload(rpc::RESTORE_CLUSTER, tokio_stream::iter(chunks))
         .await?;
-    output::notice(&tokens);
     client.adopt_cluster().await;
     addresses.finish(client).await?;
     // The restore has succeeded, whatever this query does.
@@ -182,28 +180,7 @@ async fn send(
             "Warning: cannot tell whether traffic between nodes is encrypted: {error:#}; see: skep status"
         )),
     }
-    report_recovered(&response)
-}
-
-/// A backup knows nothing of the tokens that were removed or rotated after it.
-fn tokens_warning(backup: &Backup) -> String {
-    let tokens = backup
-        .tokens
-        .iter()
-        .filter(|token| !token.expired(rows::wall_time()))
-        .map(|token| format!("{} ({})", token.spec.name, token.spec.role.word()));
-    let mut text = "Warning: the join tokens of the backup are valid again. If they were rotated since, do so again: skep \
-                    swarm join-token --rotate worker|manager"
-        .to_owned();
-    let tokens = Vec::from_iter(tokens);
-    if !tokens.is_empty() {
-        text += &format!(
-            "\nWarning: these access tokens are valid again, even if they were revoked since: {}. Revoke one with: skep \
-             token rm NAME",
-            tokens.join(", ")
-        );
-    }
-    text
+    report_recovered(client, &response).await
 }
 
 /// Returns the file in chunks. A read error ends them early, and the daemon rejects the truncated backup.
@@ -220,7 +197,11 @@ fn chunks(mut file: impl Read) -> impl Iterator<Item = wire::RestoreChunk> {
 }
 
 /// Prints that this node is the only manager, and how to add more.
-pub(crate) fn report_recovered(response: &wire::InitAnswer) -> anyhow::Result<ExitCode> {
+pub(crate) async fn report_recovered(
+    client: &Client,
+    response: &wire::InitAnswer,
+) -> anyhow::Result<ExitCode> {
+    token::name_suspended(client).await;
     let node = wire::id::<NodeId>(&response.node, "node")?;
     let cluster = wire::id::<ClusterId>(&response.cluster, "cluster")?;
     let manager = SocketAddr::try_from(response.advertise.clone().unwrap_or_default())?;

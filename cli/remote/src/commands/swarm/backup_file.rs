@@ -8,7 +8,6 @@ use skep_proto::cluster::Cluster;
 use skep_proto::ids::ClusterId;
 use skep_proto::node::Node;
 use skep_proto::state_file::{self, BackupError};
-use skep_proto::token::{StoredToken, Token};
 use skep_proto::wire;
 use skep_proto::wire::object::Object;
 
@@ -23,7 +22,6 @@ pub(super) struct Backup {
     pub(super) networks: usize,
     /// The ports at which the nodes reached its managers.
     pub(super) control_ports: BTreeSet<u16>,
-    pub(super) tokens: Vec<Token>,
 }
 
 impl Backup {
@@ -65,10 +63,6 @@ impl Backup {
                     .extend(manager.map(|manager| manager.address.port()));
                 self.nodes += 1;
             }
-            Some(Object::Token(token)) => {
-                let stored: StoredToken = wire::message(Some(token), "token")?;
-                self.tokens.push(stored.token);
-            }
             Some(Object::Service(_)) => self.services += 1,
             Some(Object::Task(_)) => self.tasks += 1,
             Some(Object::Network(_)) => self.networks += 1,
@@ -89,13 +83,7 @@ mod tests {
 
         let backup = read(bytes).unwrap();
         assert!(backup.cluster.is_some() && backup.revision > 0);
-        let counts = [
-            backup.nodes,
-            backup.services,
-            backup.tasks,
-            backup.networks,
-            backup.tokens.len(),
-        ];
+        let counts = [backup.nodes, backup.services, backup.tasks, backup.networks];
         assert!(!counts.contains(&0), "{counts:?}");
         assert_eq!(backup.control_ports, [2377].into());
 

@@ -20,6 +20,16 @@ pub(crate) enum TokenCommand {
     Inspect(InspectArgs),
     /// Revoke access tokens; this also ends commands that are running.
     Rm(RemoveArgs),
+    /// Let access tokens work again that a recovery of the cluster has suspended.
+    Readmit(ReadmitArgs),
+}
+
+/// Arguments of `skep token readmit`.
+#[derive(Args, Debug)]
+pub(crate) struct ReadmitArgs {
+    /// Names or IDs of the tokens.
+    #[arg(value_name = "TOKEN", required = true)]
+    pub tokens: Vec<String>,
 }
 
 /// Arguments of `skep token create`.

@@ -396,7 +396,7 @@ fn a_wider_route_does_not_get_the_path_of_a_blocked_router() {
 }
 
 #[test]
-fn http_redirects_or_is_named_if_only_https_is_protected() {
+fn http_redirects_if_only_https_is_protected() {
     let plain =
         "routers.a.middlewares=lan\nrouters.b.entrypoints=web\nrouters.b.rule=Host(`a.test`)";
     for (more, count, note) in [
@@ -404,17 +404,19 @@ fn http_redirects_or_is_named_if_only_https_is_protected() {
         (
             " && PathPrefix(`/x`)",
             2,
-            "http://a.test/x* is served without the allow list",
+            "http://a.test/x* redirects to HTTPS",
         ),
         (
             "\nrouters.b.middlewares=m\nmiddlewares.m.ipallowlist.sourcerange=0.0.0.0/0",
             2,
-            "without the same login and allow list",
+            "http://a.test redirects to HTTPS",
         ),
     ] {
         let site = spec("site", &format!("{plain}{more}"));
         let plan = crate::routes::migration::plan(&state(&[&site]), &BTreeMap::new()).unwrap();
         assert_eq!(plan.sites.len(), count, "{more}");
+        let mut routes = served(&state(&[&site])).routes.into_iter();
+        assert!(routes.all(|(_, route)| route.tls.is_some() || route.port == 0));
         assert!(plan.sites[0].note.contains(note), "{}", plan.sites[0].note);
         assert_eq!(
             withdrawal_warnings(&state(&[]), &site, None),
@@ -633,5 +635,52 @@ fn a_sticky_cookie_that_another_service_sets_is_named() {
             withdrawal_warnings(&state, &spec("api", &labels), None).len(),
             count
         );
+    }
+}
+
+#[test]
+fn a_site_keeps_the_protection_of_its_entrypoint_or_is_blocked() {
+    let site = spec("site", "routers.a.entrypoints=web,websecure");
+    let list = "--entryPoints.websecure.http.middlewares";
+    let redirect = "--entrypoints.web.http.redirections.entryPoint.to=websecure";
+    let open = "http://a.test https://a.test";
+    let protected = "http://a.test,allow=10.0.0.0/8 https://a.test,allow=10.0.0.0/8";
+    for (words, expected) in [
+        (&["--entrypoints.websecure.address=:443"][..], open),
+        (&["--entrypoints.other.http.middlewares=lan"], open),
+        (&[&format!("{list}=lan@swarm")], protected),
+        (&[list, "lan"], protected),
+        (
+            &["sh", "-c", &format!("traefik {list}=lan --api")],
+            protected,
+        ),
+        (
+            &["TRAEFIK_ENTRYPOINTS_WEBSECURE_HTTP_MIDDLEWARES=lan"],
+            protected,
+        ),
+        (&[redirect], "https://a.test"),
+        (&[&format!("{list}=staff@file")], ""),
+        (&["--entrypoints.websecure.address=10.0.0.1:443"], ""),
+        (&["--entrypoints.websecure.http.tls.options=mtls@file"], ""),
+        (&["--configFile=/run/static.yml"], ""),
+    ] {
+        let mut container = ContainerSpec::new("traefik:v3");
+        let words = words.iter().map(|word| (*word).to_owned());
+        (container.env, container.args) = words.partition(|word| word.starts_with("TRAEFIK_"));
+        let traefik = ServiceSpec::new("traefik", TaskSpec::new(container));
+        let named = [("traefik-http", "web"), ("traefik-https", "websecure")];
+        let named = named.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let changes = with_options(&state_with(&[&traefik], &[]), &named.into());
+
+        // Traefik's service is gone by now.
+        let settings = Vec::from_iter(changes.iter().map(|(name, value)| (&**name, &**value)));
+        let served = served(&state_with(&[&site], &settings));
+        let texts = Vec::from_iter(served.routes.iter().map(|(_, route)| route.to_string()));
+        let texts = texts
+            .join(" ")
+            .replace(",port=80", "")
+            .replace(",tls=internal", "");
+        assert_eq!(texts, expected, "{changes:?}");
+        assert_eq!(served.refused.is_empty(), !expected.is_empty());
     }
 }

@@ -46,10 +46,12 @@ impl Reader<'_> {
         }
 
         let mut guards = Vec::new();
-        for router in objects(labels, ROUTERS)
-            .into_values()
-            .filter(may_stop_requests)
-        {
+        let is_guarded = |router: &Options<'_>| {
+            let entrance = self.entrance(router);
+            may_stop_requests(router)
+                || !entrance.is_ok_and(|entrance| entrance.middlewares.is_empty())
+        };
+        for router in objects(labels, ROUTERS).into_values().filter(is_guarded) {
             let schemes = self.schemes(&router).unwrap_or([true, true]);
             let mut alone = Reading::default();
             if self

@@ -1,0 +1,31 @@
+//! The firewalls of the nodes: what a deploy is told about them, and the request that applies them to all ports.
+
+use skep_proto::ids::RequestId;
+use skep_proto::level::Feature;
+use skep_proto::spec::ServiceSpec;
+use tonic::Status;
+
+use super::Control;
+use crate::plan::firewall;
+use crate::state::{Answer, Operation};
+
+impl Control {
+    /// Names the ports of a stored service that a firewall blocks.
+    pub(super) fn blocked_ports(&self, spec: &ServiceSpec) -> Vec<String> {
+        firewall::warnings(&self.store.stale(), &self.live.firewalls(), spec)
+    }
+
+    /// It may be repeated, so it leaves the ID of its request to the other settings.
+    pub(super) async fn filter_all_ports(&self) -> Result<(), Status> {
+        let state = self.read().await?;
+        Feature::HostFirewall
+            .check(self.cluster(&state)?.feature_level)
+            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+
+        let request = RequestId::new(rand::random());
+        let operations = vec![Operation::FilterAllPorts];
+        self.commit_with(request, Answer::Done, Vec::new(), operations)
+            .await
+            .map(drop)
+    }
+}
