@@ -21,8 +21,6 @@ pub enum Feature {
     Releases,
     /// A failed update rolls back, and a rollback changes only the tasks.
     Rollbacks,
-    /// A job records what it belongs to.
-    JobOwners,
     /// The cluster's state is backed up under a key that only managers have.
     StateKey,
     /// A restore suspends tokens.
@@ -55,7 +53,6 @@ impl Feature {
             Self::BackupTakeover => "taking over a backup repository",
             Self::Releases => "deploying a stack",
             Self::Rollbacks => "this rollback",
-            Self::JobOwners => "this job",
             Self::StateKey => "a separate key for the cluster's state",
             Self::SuspendedTokens => "readmitting a token",
             Self::HostFirewall => "applying the host's firewall",

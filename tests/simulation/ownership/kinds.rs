@@ -276,3 +276,25 @@ fn the_writer_of_a_share_is_replaced_only_once_it_has_certainly_stopped() {
         assert_eq!(bench.places(), [2]);
     }
 }
+
+#[test]
+fn a_failed_image_that_has_had_an_anonymous_volume_is_not_rolled_back() {
+    for is_written in [true, false] {
+        let mut bench = placed(2, 1, |spec| {
+            spec.update.failure_action = skep_proto::spec::FailureAction::Auto;
+        });
+        bench.converge();
+        let old = bench.only();
+        bench.tells(&old, "anon", is_written);
+
+        bench.change(|spec| spec.task.container.image.name = "newer".into());
+        bench.converge();
+        let new = bench.only();
+        assert_ne!(new.template, old.template);
+        bench.reports(&new, TaskState::Failed, Some(1));
+        bench.settle();
+
+        let image = bench.service().spec.task.container.image.clone();
+        assert_eq!(image.name == "newer", is_written);
+    }
+}

@@ -21,7 +21,7 @@ pub(crate) fn rollback_risk(
     service: &Service,
     target: &ServiceSpec,
 ) -> Option<&'static str> {
-    if !data::has_local_data(&target.task) {
+    if !data::has_local_data(&target.task) && !state.uses_anonymous_volumes(service) {
         return None;
     }
 
