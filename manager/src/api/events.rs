@@ -215,7 +215,11 @@ impl Reader {
             self.place = (last.revision, last.position);
         }
         let wanted = next.iter().filter(|event| self.wants(event));
-        let events: Vec<wire::Event> = wanted.map(|event| wire::Event::from(&**event)).collect();
+        let mut events = Vec::from_iter(wanted.map(|event| wire::Event::from(&**event)));
+        // The stored events keep the values, because they are part of what a log means.
+        for event in &mut events {
+            skep_proto::conceal::labels(&mut event.labels);
+        }
         // Report the position periodically even if no event matches, or the ring buffer would overtake the reader.
         // Report it at the start too: a reader disconnected before the first event would otherwise resume too late.
         let far = |reported: EventPosition| self.place.0.saturating_sub(reported.0) > BATCH as u64;

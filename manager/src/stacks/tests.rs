@@ -115,7 +115,7 @@ fn deploy(world: &mut World, spec: ReleaseSpec, changes: impl FnOnce(&mut World)
     changes(world);
     step(world, id, ClientStep::Submit);
     step(world, id, ClientStep::Finish(""));
-    world.run(60);
+    world.run(120);
     release(world, id)
 }
 

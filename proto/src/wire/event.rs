@@ -7,9 +7,6 @@ use crate::wire;
 
 impl From<&Event> for wire::Event {
     fn from(event: &Event) -> Self {
-        // The stored event keeps the values, because they are part of what a log means.
-        let mut labels = event.labels.to_map();
-        crate::conceal::labels(&mut labels);
         Self {
             revision: event.revision,
             position: event.position,
@@ -20,7 +17,7 @@ impl From<&Event> for wire::Event {
             action: wire::EventAction::from(event.action).into(),
             id: event.id.clone(),
             attributes: event.attributes.to_map(),
-            labels,
+            labels: event.labels.to_map(),
         }
     }
 }

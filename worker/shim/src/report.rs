@@ -145,7 +145,11 @@ pub fn explain(
         .args
         .first()
         .map(|word| word.to_string_lossy().into_owned());
-    let command = command.unwrap_or_default();
+    // The text becomes an event and a notification, and a whole shell line may have been given as the program.
+    let mut command = command.unwrap_or_default();
+    if let Some(end) = command.find([' ', '\t', '\n', '=']) {
+        command.replace_range(end.., " ...");
+    }
     let is = |wanted: Operation| act == wanted as u8;
     let not_found = matches!(errno, libc::ENOENT | libc::ENOTDIR);
     let (act, code) = if is(Operation::Exec) && not_found {
