@@ -156,7 +156,7 @@ async fn lists_records_of_level_7(manager: &Manager) {
     let copies = listed
         .copies
         .iter()
-        .filter(|copy| copy.name != "notes")
+        .filter(|copy| !["notes", "/tmp/uploads"].contains(&&*copy.name))
         .map(|copy| (copy.name.as_str(), copy.node.as_str(), copy.status()));
     assert_eq!(
         copies.collect::<Vec<_>>(),

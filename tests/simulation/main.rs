@@ -85,7 +85,7 @@ const SEEDS_WITH_VOLUMES: u64 = 4;
 /// Seeds of worlds with local volumes in the slow tier.
 const ALL_SEEDS_WITH_VOLUMES: u64 = 120;
 /// Saves the search for a world that sets a copy aside. A seed that no longer does only costs time.
-const LIKELY_TO_SET_ASIDE: u64 = 30;
+const LIKELY_TO_SET_ASIDE: u64 = 72;
 /// A planted bug has to be caught within so many seeds.
 const CAUGHT_WITHIN: u64 = 60;
 

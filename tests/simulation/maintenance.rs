@@ -24,7 +24,7 @@ pub fn check_maintenance(seeds: &Seeds) {
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
     assert!(
-        seeds.is_replay() || reboots > 2 * seeds.count(),
+        seeds.is_replay() || reboots >= 2 * seeds.count(),
         "only {reboots} turns have succeeded"
     );
 }

@@ -327,7 +327,7 @@ fn a_service_that_is_created_again_finds_its_copies() {
     assert_eq!(bench.other_places(), [1, 2]);
     for (constraint, place) in [("node.labels.disk==ssd", 0), ("node.hostname==node-2", 2)] {
         let mut bench = database(2, 1, plain);
-        bench.operate(VolumeOperation::SetOnLoss(Some(VolumeLoss::Empty)));
+        bench.operate(VolumeOperation::SetOnLoss(None));
         bench.label(2, "disk", "ssd");
         bench.redeploy(1, only_on(constraint));
         assert_eq!(bench.other_places(), [place], "{constraint}");

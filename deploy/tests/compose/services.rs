@@ -445,7 +445,7 @@ fn a_completion_dependency_is_a_job_unless_it_sets_a_mode() {
 }
 
 #[test]
-fn the_backup_options_of_a_stack_reach_the_services_with_data_that_have_none() {
+fn the_backup_options_of_a_stack_reach_the_services_that_have_none() {
     let fixture = Fixture::new(
         "x-skep: {backup: '@daily', backup_keep: last=2}
 services:
@@ -453,7 +453,7 @@ services:
   own: {image: a, volumes: ['rows:/rows'], x-skep: {backup: '@hourly'}}
   labelled: {image: a, volumes: ['rows:/rows'], deploy: {labels: {skep.backup: '@weekly'}}}
   exempt: {image: a, volumes: ['rows:/rows'], x-skep: {backup: auto}}
-  unlisted: {image: a, volumes: ['/srv/logs:/logs']}
+  bound: {image: a, volumes: ['/srv/logs:/logs']}
 volumes: {rows: {}}
 ",
     );
@@ -462,8 +462,8 @@ volumes: {rows: {}}
         ("shop_plain", Some("@daily")),
         ("shop_own", Some("@hourly")),
         ("shop_labelled", Some("@weekly")),
-        ("shop_exempt", None),
-        ("shop_unlisted", None),
+        ("shop_exempt", Some("auto")),
+        ("shop_bound", Some("@daily")),
     ] {
         let service = stack
             .services
@@ -472,11 +472,6 @@ volumes: {rows: {}}
         let label = service.unwrap().spec.labels.get("skep.backup");
         assert_eq!(label.map(String::as_str), schedule, "{name}");
     }
-    assert!(
-        fixture
-            .warnings()
-            .contains("shop_unlisted leave out the bind mount /srv/logs")
-    );
 
     for wrong in ["backup: often", "priority: 1"] {
         let file = format!("x-skep: {{{wrong}}}\nservices: {{web: {{image: a}}}}");

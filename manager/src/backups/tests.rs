@@ -54,6 +54,14 @@ pub(crate) fn set_up(world: &mut World) {
     world.run(2);
 }
 
+pub(crate) fn take_over(world: &mut World) {
+    let settings = Settings {
+        is_read_only: false,
+        ..world.state.backup_settings().unwrap().clone()
+    };
+    world.operate(Edit::Settings(Some(Arc::new(settings))).into());
+}
+
 fn new_world() -> World {
     let mut world = World::new();
     set_up(&mut world);
@@ -669,6 +677,16 @@ fn a_drill_runs_cut_off_passes_only_with_a_health_check_and_leaves_nothing() {
                 .extend(binds.map(|text| mount(text).unwrap()));
         });
         world.run(15);
+        assert!(
+            plan(&world, 1, true)
+                .unwrap_err()
+                .contains("lacks the data in /srv/logs")
+        );
+
+        world.update("app", |spec| {
+            spec.labels
+                .insert("skep.backup-exclude".to_owned(), "/logs".to_owned());
+        });
         let before = running(&world);
         start(&mut world, 1, true);
         fetched(&mut world);

@@ -179,7 +179,7 @@ fn a_move_whose_new_task_fails_refuses_the_reboot() {
 fn a_single_writer_waits_for_its_directory_through_a_shutdown_and_a_slow_turn() {
     for (has_turn, seconds, expected) in [
         (false, 30, vec![]),
-        (false, 120, vec![2]),
+        (false, 120, vec![]),
         (true, 120, vec![]),
     ] {
         let mut world = World::new();
@@ -218,7 +218,7 @@ fn a_stopped_service_waits_for_a_volume_that_has_vanished() {
 fn readers_that_may_miss_the_data_get_a_warning() {
     for (mode, constraint, warns) in [
         (Mode::Replicated { replicas: 1 }, "node.role==worker", false),
-        (Mode::Replicated { replicas: 2 }, "node.role==worker", true),
+        (Mode::Replicated { replicas: 2 }, "node.role==worker", false),
         (
             Mode::Replicated { replicas: 2 },
             "node.hostname==node-1",

@@ -130,15 +130,13 @@ pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
 
 /// Whether the only replica of a service has written to an anonymous volume, which its next task takes over.
 pub(super) fn has_anonymous_data(state: &State, task: &Task) -> bool {
-    let is_kept = |name: &String| {
-        state
-            .volume(name)
-            .is_some_and(|volume| volume.anonymous.is_some() && !volume.users.is_empty())
-    };
-    state.volumes_of(task.id).iter().any(is_kept)
-        && state
-            .service(task.service)
-            .is_some_and(|service| service.spec.mode.replicas() == Some(1))
+    let service = state.service(task.service);
+    service.is_some_and(|service| state.uses_anonymous_volumes(service)) && {
+        let volumes = slot_volumes::owned_by_task(state, task);
+        volumes
+            .iter()
+            .any(|volume| volume.anonymous.is_some() && volume.exclusive)
+    }
 }
 
 /// Whether tasks may have data on their node that another node lacks. A move that nobody needs leaves them alone.

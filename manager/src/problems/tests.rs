@@ -2,6 +2,7 @@
 
 mod access;
 mod availability;
+mod repository;
 mod silent_tasks;
 pub(crate) mod world;
 
@@ -21,7 +22,6 @@ use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
 
 use super::{Failure, kind};
-use crate::backups::tests as backups;
 use crate::plan::{self, Unresponsive};
 use crate::state::webhooks::{Webhook, WebhookFormat};
 use crate::state::{Certificate, Change, Issued, RouteOperation, WebhookChange};
@@ -567,36 +567,6 @@ const OF_OTHER_OBJECTS: &[Case] = &[
         },
         |world| world.operate(WebhookChange::operation("team", None)),
     ),
-    case(
-        "backup-failed",
-        "skep backup now app",
-        |world| {
-            backups::set_up(world);
-            backups::fail_next_backup(world);
-        },
-        backups::back_up_now,
-    ),
-    case(
-        "backup-overdue",
-        "skep backup now app",
-        |world| {
-            backups::set_up(world);
-            backups::skip_hours(world, 26);
-        },
-        backups::back_up_now,
-    ),
-    case(
-        "backup-check-failed",
-        "skep backup check --all",
-        backups::proofs::fail_check,
-        backups::proofs::pass_check,
-    ),
-    case(
-        "restore-drill-failed",
-        "skep drill restore app",
-        backups::proofs::fail_drill,
-        backups::proofs::pass_drill,
-    ),
 ];
 
 const OF_ENCRYPTION: &[Case] = &[
@@ -636,6 +606,7 @@ fn cases() -> impl Iterator<Item = &'static Case> {
         .chain(OF_SERVICES)
         .chain(availability::CASES)
         .chain(access::CASES)
+        .chain(repository::CASES)
         .chain(OF_OTHER_OBJECTS);
     cases.chain(OF_ENCRYPTION)
 }

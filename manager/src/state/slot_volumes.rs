@@ -300,7 +300,9 @@ pub(crate) fn owned(
         slot,
     };
     let mut volumes = subject.volumes(None, TaskId::new(0));
-    volumes.retain(|it| it.portable && (!is_bind(&it.name) || state.has(Feature::SlotData)));
+    volumes.retain(|volume| {
+        volume.portable && (!is_bind(&volume.name) || state.has(Feature::SlotData))
+    });
     volumes.extend(subject.kept(state));
     volumes.sort_by(|a, b| (&a.name, b.writable).cmp(&(&b.name, a.writable)));
     volumes.dedup_by(|a, b| a.name == b.name);

@@ -136,7 +136,7 @@ fn anonymous(spec: &TaskSpec, mounts: Vec<wire::ContainerMount>) -> Vec<String> 
         sources.any(|it| matches!(it, MountSource::Volume(it) if it.name.as_ref() == Some(name)))
     };
     let mounts = mounts.into_iter();
-    let mounts =
-        mounts.filter(|it| skep_proto::backup::is_generated(&it.volume) && !named(&it.volume));
+    let mounts = mounts
+        .filter(|mount| skep_proto::backup::is_generated(&mount.volume) && !named(&mount.volume));
     mounts.map(|it| it.target).collect()
 }

@@ -63,6 +63,11 @@ fn an_update_a_drill_and_a_restore_keep_every_mount() {
 #[ignore = "slow tier"]
 fn a_dump_stands_for_one_mount_and_the_others_are_saved_as_files() {
     let site = with_three_mounts();
+    let shell = packages::tree(&["busybox-static"]).join("bin/busybox");
+    site.ok(&format!(
+        "service update -q --mount-add type=bind,source={},target=/bin/sh,readonly db",
+        shell.display()
+    ));
     let dump = [
         "service",
         "update",

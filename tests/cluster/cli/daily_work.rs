@@ -344,7 +344,7 @@ fn a_run_gets_the_version_that_serves_and_a_slot_shows_its_last_crash() {
         "would be empty",
     );
 
-    let update = "skep service update --update-order start-first --env-add COLOUR=red \
+    let update = "skep service update --update-order start-first --update-failure-action pause --env-add COLOUR=red \
         --health-cmd false --health-interval 100ms --health-retries 1 shop_web";
     assert_ne!(developer.attempt(update).code, 0);
     for reference in ["shop_web", "shop_web.1"] {

@@ -45,10 +45,16 @@ fn a_program_runs_in_a_turn_after_the_evacuation() {
 #[ignore = "slow tier"]
 fn every_plan_names_a_bind_mount_and_a_drill_ignores_a_removed_service() {
     let cluster = Cluster::up(SKEP, 1, 1);
+    cluster.shell("node-2", "mkdir /tmp/out");
     create_on_worker(
         &cluster,
-        "--label drill.minimum=0 --mount type=bind,source=/tmp,target=/out --mount source=rows,target=/rows",
+        "--label drill.minimum=0 --mount type=bind,source=/tmp/out,target=/out --mount source=rows,target=/rows",
     );
+    cluster.shell("node-2", "echo row >/tmp/out/rows");
+    cluster.until("the directory counts as data", || {
+        let plan = cluster.skep_output("node-1", "node reboot --plan node-2");
+        plan.out.contains("/tmp/out")
+    });
     for (command, code) in [
         ("node reboot", 0),
         ("node maintain", 0),
@@ -58,7 +64,7 @@ fn every_plan_names_a_bind_mount_and_a_drill_ignores_a_removed_service() {
     ] {
         let plan = cluster.skep_output("node-1", &format!("{command} --plan node-2"));
         assert!(
-            plan.code == code && plan.out.contains("in the bind mount /tmp"),
+            plan.code == code && plan.out.contains("in the bind mount /tmp/out"),
             "{command}: {plan:?}"
         );
     }

@@ -431,7 +431,8 @@ fn a_deploy_does_not_repeat_a_migration_that_may_still_run_on_a_silent_node() {
     cluster.skep_ok("node-1", "node update --availability pause node-1");
     cluster.skep_ok("node-1", "swarm update --stateful-lost-after 10s");
     let job = Job::small(&cluster);
-    job.write("compose.yaml", &SMALL.replace("'.:/d'", "'.:/d:ro'"));
+    let retried = SMALL.replace("{delay:", "{condition: on-failure, delay:");
+    job.write("compose.yaml", &retried.replace("'.:/d'", "'.:/d:ro'"));
     job.write("hold", "");
     thread::scope(|scope| {
         scope.spawn(|| job.ends("one", "stack deploy --timeout 1m shop", 11, "may still run"));

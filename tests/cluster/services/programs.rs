@@ -274,14 +274,17 @@ fn postgres_keeps_its_rows_over_a_move_and_the_death_of_its_node() {
     crate::volumes::shared_disk::survives_drains_and_a_leave(&cluster);
 }
 
-/// Two nodes have the sticky volume: PostgreSQL goes from one to the other, and its rows are there.
+/// Two nodes share a directory in a way that skep cannot detect: PostgreSQL goes from one to the other, and its rows are there.
 fn on_storage_that_nodes_share(cluster: &Cluster, storage: &Path) {
     let device = format!("device={}", storage.display());
     for worker in ["node-2", "node-3"] {
         let make = ["volume", "create", "-o", "type=none", "-o", "o=bind", "-o"];
         cluster.skep(worker, &[&make[..], &[&device, "shared"]].concat());
     }
-    let mount = ["--mount", "type=volume,source=shared,target=/rows,sticky"];
+    let mount = [
+        "--mount=source=shared,target=/rows",
+        "--on-volume-loss=empty",
+    ];
     let workers = ["--constraint", "node.role==worker", "postgres:15"];
     create(cluster, "db", &[&mount[..], &workers].concat());
     let first = runs(cluster, "db")["node"].as_str().unwrap().to_owned();

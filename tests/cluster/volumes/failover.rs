@@ -181,7 +181,7 @@ fn the_writer_of_a_share_outlasts_its_manager_and_stops_before_it_is_replaced() 
     cluster.until("it still writes", || size() > before);
     cluster.start("node-1");
     cluster.until("all nodes are ready", || cluster.ready() == 4);
-    assert_eq!(writers(&file), [first.clone()]);
+    assert_eq!(writers(&file), [first.as_str()]);
 
     cluster.lab.cut(&node).unwrap();
     cluster.until("a second task writes", || writers(&file).len() > 1);

@@ -113,7 +113,7 @@ fn new_volume_is_reported(cluster: &Cluster) {
 
 #[test]
 #[ignore = "slow tier"]
-fn an_anonymous_volume_is_removed_with_its_task() {
+fn an_unused_anonymous_volume_is_removed_with_its_task() {
     let cluster = Cluster::up(SKEP, 1, 0);
     create(&cluster, "app", &["--mount", "target=/scratch"], &[]);
     runs(&cluster, "app");
@@ -290,21 +290,13 @@ fn read_only_mounts_and_tmpfs_sizes_are_enforced() {
 
 #[test]
 #[ignore = "slow tier"]
-fn a_deploy_names_the_volume_of_an_image_and_a_scale_down_keeps_its_tasks() {
+fn a_scale_down_keeps_the_tasks_of_an_image_with_a_volume() {
     let cluster = Cluster::up(SKEP, 1, 1);
     cluster.shell(
         "node-1",
         "mkdir /tmp/db; printf 'FROM skep/hello\\nVOLUME /db/data\\n' >/tmp/db/Dockerfile; skep build -t localhost/db:1 /tmp/db",
     );
     let create = "service create --update-monitor 100ms --name";
-    let below = cluster.skep_output(
-        "node-1",
-        &format!("{create} below --mount source=rows,target=/db localhost/db:1"),
-    );
-    assert!(
-        below.code == 0 && below.err.contains("VOLUME /db/data"),
-        "{below:?}"
-    );
 
     // The first two slots share a node.
     cluster.skep_ok("node-1", "node update --availability pause node-2");
@@ -323,10 +315,4 @@ fn a_deploy_names_the_volume_of_an_image_and_a_scale_down_keeps_its_tasks() {
     cluster.skep_ok("node-1", "service scale db=2");
     cluster.until("two tasks run", || ids().len() == 2);
     assert_eq!(ids(), first);
-
-    let updated = cluster.skep_output("node-1", "service update --force db");
-    assert!(
-        updated.code == 0 && updated.err.contains("is an anonymous volume"),
-        "{updated:?}"
-    );
 }

@@ -130,12 +130,16 @@ fn database(name: &str) -> ServiceSpec {
     spec
 }
 
-/// A service with the volume `rows` and the default policy, created with one replica and scaled to two.
-fn scaled_up(first_runs_alone: bool) -> World {
+/// A service with the volume `rows`, or with `cache`, which it may give up. It is created with one replica and scaled to two.
+fn scaled_up(volume: &str, first_runs_alone: bool) -> World {
     let mut world = World::with_volumes(1);
     world.faults = false;
     let mut spec = builders::service_spec("s0", 1, builders::task_spec());
-    spec.task.container.mounts = vec![mount("source=rows,target=/data").unwrap()];
+    spec.task.container.mounts = vec![mount(&format!("source={volume},target=/data")).unwrap()];
+    if volume == "cache" {
+        spec.labels
+            .insert(ON_VOLUME_LOSS.label.into(), "empty".into());
+    }
 
     world.set_all_nodes(Availability::Pause);
     world.submit(Command::Create(Arc::new(builders::service(1, spec))));
@@ -162,7 +166,7 @@ fn assert_starts_empty_with_an_event(mut world: World, slot: u32, former: NodeId
 
 #[test]
 fn a_first_slot_that_never_ran_alone_starts_empty_after_its_node_is_lost() {
-    let mut world = scaled_up(false);
+    let mut world = scaled_up("cache", false);
     let node = world.node_of_slot(1).unwrap();
 
     world.machines.get_mut(&node).unwrap().still_until = u64::MAX;
@@ -172,7 +176,7 @@ fn a_first_slot_that_never_ran_alone_starts_empty_after_its_node_is_lost() {
 
 #[test]
 fn an_added_replica_starts_empty_after_its_node_is_drained() {
-    let mut world = scaled_up(true);
+    let mut world = scaled_up("cache", true);
     let node = world.node_of_slot(2).unwrap();
 
     world.submit(Command::Availability(node, Availability::Surge));
@@ -182,7 +186,7 @@ fn an_added_replica_starts_empty_after_its_node_is_drained() {
 
 #[test]
 fn a_drain_excuses_no_lost_write_of_a_slot_that_ran_alone() {
-    let mut world = scaled_up(true);
+    let mut world = scaled_up("rows", true);
     let node = world.node_of_slot(1).unwrap();
     world.submit(Command::Availability(node, Availability::Drain));
     world.run_until(|world| world.machines[&node].running().is_empty());

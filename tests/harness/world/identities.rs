@@ -11,7 +11,7 @@ use skep_manager::testing::own_copies;
 use skep_proto::assignment::AssignedTask;
 use skep_proto::ids::{NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::node::NodeState;
-use skep_proto::option::{ON_VOLUME_LOSS, VOLUME_WRITERS};
+use skep_proto::option::{ON_VOLUME_LOSS, VOLUME_WRITERS, VolumeLoss};
 use skep_proto::spec::{Mode, ServiceSpec};
 use skep_proto::task::TaskState;
 
@@ -129,7 +129,7 @@ impl Disks {
                 .is_some_and(|known| known.desired <= TaskState::Running);
         let waits = state
             .service(task.service)
-            .is_some_and(|service| service.spec.labels.contains_key(ON_VOLUME_LOSS.label));
+            .is_some_and(|service| service.spec.options().on_volume_loss == Some(VolumeLoss::Wait));
         let Some((name, _)) = volume_of(task).filter(|_| is_new && waits) else {
             return Ok(());
         };

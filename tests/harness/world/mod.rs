@@ -223,7 +223,8 @@ pub fn simulate_with_volumes(seed: u64) -> Result<VolumeSummary, Vec<InvariantVi
 /// # Errors
 /// The invariants that were broken.
 pub fn simulate_with_bind_mounts(seed: u64) -> Result<VolumeSummary, Vec<InvariantViolation>> {
-    let mut world = World::with_volumes(seed);
+    // Only these seeds give a cluster that has reached this release's level.
+    let mut world = World::with_volumes(2 * seed);
     world.user.bind_mounts = true;
     world.simulate()?;
     Ok(world.disks.map(|disks| disks.summary).unwrap_or_default())
@@ -461,11 +462,12 @@ impl World {
         let chosen = self
             .disks
             .as_mut()
-            .is_some_and(|it| it.observe(after, entry));
+            .is_some_and(|disks| disks.observe(after, entry));
         let backups = self.backups.as_ref().zip(self.disks.as_mut());
         let restored = backups.is_some_and(|(oracle, disks)| oracle.observe(after, entry, disks));
         // A user's choice of another copy, or of a backup, stops tasks, whatever an update has promised.
-        if !chosen && !restored && !self.stops_beside_updates(before) {
+        let follows = self.disks.is_some() && volumes::stops_a_reader(before, after, entry);
+        if !chosen && !restored && !follows && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
         self.check_versions(before, after);

@@ -142,12 +142,29 @@ pub(super) fn volume_of(task: &AssignedTask) -> Option<(String, bool)> {
     Some((name, !mount.read_only))
 }
 
+/// Whether applying an entry has stopped a task that only reads, because its writer has started on another node.
+pub(super) fn stops_a_reader(before: &State, after: &State, entry: &LogEntry) -> bool {
+    let is_planned = |id| {
+        let mut changes = entry.entry.changes.iter();
+        changes.any(|change| matches!(change, Change::PutTask(task) if task.id == id))
+    };
+    after.tasks().any(|task| {
+        let spec = after.template(task.service, task.template);
+        task.desired > TaskState::Running
+            && before
+                .task(task.id)
+                .is_some_and(|old| old.desired <= TaskState::Running)
+            && spec.is_some_and(|spec| spec.container.mounts.iter().any(|mount| mount.read_only))
+            && !is_planned(task.id)
+    })
+}
+
 impl Disks {
     pub(super) fn names(&self, node: NodeId) -> Vec<String> {
         let here = self
             .copies
             .keys()
-            .filter(|it| it.0 == node && !is_bind(&it.1));
+            .filter(|(at, name)| *at == node && !is_bind(name));
         here.map(|it| it.1.clone()).collect()
     }
 
@@ -252,8 +269,13 @@ impl Disks {
             expected.clear();
         } else {
             return Err(format!(
-                "{user} ({}) has started on {node} without its writes to {name}",
-                task.id
+                "{user} ({}) has started on {node} without its writes to {name}; their tasks: {:?}",
+                task.id,
+                Vec::from_iter(
+                    expected
+                        .iter()
+                        .map(|id| state.task(*id).map(|task| (task.node, &task.status)))
+                )
             ));
         }
         expected.extend(writes.then_some(task.id));

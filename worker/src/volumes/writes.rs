@@ -1,6 +1,6 @@
 //! Finds out whether a task has written to a volume or a bind mount. One that has not holds up no failover.
 //!
-//! The change times of the files tell, so the result outlasts the daemon. inotify only says when to look again: the first write
+//! The change times of the files tell, so the result outlasts the daemon. inotify only says when to rescan: the first write
 //! has to reach the managers before the node can fail. Whatever cannot be examined counts as written to.
 
 use std::collections::HashMap;

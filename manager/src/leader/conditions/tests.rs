@@ -2,6 +2,7 @@
 
 mod rollouts;
 
+use skep_proto::assignment::{MountData, TaskData};
 use skep_proto::ids::NetworkId;
 use skep_proto::network::NetworkSpec;
 use skep_proto::rollout::{OutcomeState, Request};
@@ -160,6 +161,21 @@ fn a_cut_between_two_nodes_moves_the_task_to_a_third_or_fails_the_deploy() {
     }
 }
 
+/// The node of the only task reports that it has written to a volume of its image.
+fn write_to_image_volume(world: &mut World) {
+    world.images_have_volumes = true;
+    let data = TaskData {
+        mounts: vec![MountData {
+            source: "anonymous".to_owned(),
+            target: Some("/data".to_owned()),
+            is_unwritten: false,
+        }],
+        is_leased: false,
+    };
+    let task = world.state.tasks().next().unwrap().id;
+    world.operate(crate::state::VolumeOperation::TaskData(task, data).into());
+}
+
 #[test]
 fn a_service_that_cannot_leave_an_isolated_node_is_down() {
     for has_volume in [false, true] {
@@ -168,7 +184,9 @@ fn a_service_that_cannot_leave_an_isolated_node_is_down() {
                 pin(spec, "node-1")
             }
         });
-        world.images_have_volumes = has_volume;
+        if has_volume {
+            write_to_image_volume(&mut world);
+        }
         isolate(&mut world);
         world.run(20);
 
@@ -229,7 +247,7 @@ fn a_task_with_outdated_backends_serves_only_while_no_other_does() {
 #[test]
 fn a_task_whose_image_has_a_volume_stays_on_a_silent_node() {
     let mut world = with_web(|_| {});
-    world.images_have_volumes = true;
+    write_to_image_volume(&mut world);
     create(&mut world, "api", |spec| pin(spec, "node-3"));
     freeze(&mut world);
 

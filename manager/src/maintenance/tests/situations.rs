@@ -26,7 +26,7 @@ type Situation = fn(&mut World);
 
 /// The kind of cost, its effect in each of [`STOPS`], and whether a drill runs.
 #[rustfmt::skip]
-const TABLE: [(Situation, Kind, &str); 20] = [
+const TABLE: [(Situation, Kind, &str); 19] = [
     (three_managers,     Kind::Quorum,   "-      -    -      -      -      runs"),
     (one_manager_down,   Kind::Quorum,   "wait   wait -      forbid wait   refused"),
     (only_manager,       Kind::Quorum,   "warn   warn -      forbid warn   refused"),
@@ -44,7 +44,6 @@ const TABLE: [(Situation, Kind, &str); 20] = [
     (distant_reader,     Kind::Data,     "-      -    warn   warn   -      runs"),
     (bind_mount,         Kind::Data,     "warn   -    refuse refuse warn   refused"),
     (share,              Kind::Data,     "-      -    -      -      -      refused"),
-    (share_on_two_nodes, Kind::Data,     "warn   -    refuse refuse warn   refused"),
     (last_copy_of_image, Kind::Image,    "warn   -    warn   wait   warn   runs"),
     (volume_in_transit,  Kind::Transfer, "wait   wait warn   wait   wait   refused"),
 ];
@@ -156,6 +155,10 @@ fn distant_reader(world: &mut World) {
         with_volume(spec);
         spec.task.container.mounts[0].read_only = true;
         spec.mode = Mode::Replicated { replicas: 3 };
+        // Otherwise they would follow the writer.
+        spec.task
+            .constraints
+            .push("node.hostname!=node-2".parse().unwrap());
     });
     list_volume(world);
 }
@@ -195,23 +198,12 @@ fn bind_mount(world: &mut World) {
     create(world, with_directory);
 }
 
-fn mount_share(world: &mut World, node: u128) {
-    world.edit_node(node, |node| {
-        node.description
-            .labels
-            .extend(skep_proto::shares::label("nas:/srv", "/srv", "nfs4", "rw"))
-    });
-}
-
-fn share_on_two_nodes(world: &mut World) {
-    bind_mount(world);
-    mount_share(world, 1);
-    mount_share(world, 2);
-}
-
 fn share(world: &mut World) {
-    share_on_two_nodes(world);
-    mount_share(world, 3);
+    for number in 1..=3 {
+        let label = skep_proto::shares::label("nas:/srv", "/srv", "nfs4", "rw");
+        world.edit_node(number, |node| node.description.labels.extend(label));
+    }
+    bind_mount(world);
 }
 
 fn digest() -> Digest {

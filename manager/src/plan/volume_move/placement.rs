@@ -228,7 +228,7 @@ pub(crate) fn claims<'a>(state: &'a State, node: &Node) -> Vec<Claim<'a>> {
     let mut found = Vec::new();
     for service in state.services().filter(|it| it.removed.is_none()) {
         let mut names = slot_volumes::written_names(&service.spec.task);
-        let mounts = names.any(|it| it.contains("{{") || lists(node, it))
+        let mounts = names.any(|name| name.contains("{{") || lists(node, name))
             || state.uses_anonymous_volumes(service);
         let replicas = match service.spec.mode {
             Mode::ReplicatedJob { total, .. } if service.spec.is_scheduled() => Some(total),

@@ -219,7 +219,7 @@ pub fn tools_see_what_docker_shows(swarm: &Swarm) {
         swarm.run("docker inspect -f '{{.HostConfig.NetworkMode}}' typo"),
         "bridge"
     );
-    swarm.refuses("docker start typo", "swordfish");
+    swarm.refuses("docker start typo", "cannot run app");
     let (status, shown) = swarm.request("node-1", "--read-only", "GET /containers/typo/json", "");
     assert!(
         status == 200 && !shown.to_string().contains("swordfish"),

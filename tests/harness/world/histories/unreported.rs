@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use skep_proto::mount::mount;
+use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::spec::ServiceSpec;
 
 use super::{Command, World, database};
@@ -11,7 +12,8 @@ use super::{Command, World, database};
 fn cache() -> ServiceSpec {
     let mut spec = database("cache");
     spec.task.container.mounts = vec![mount("source=cache,target=/data").unwrap()];
-    spec.labels.clear();
+    spec.labels
+        .insert(ON_VOLUME_LOSS.label.into(), "empty".into());
     spec.lost_after = Some(Duration::from_secs(3));
     spec
 }
