@@ -57,11 +57,16 @@ fn a_pause_freezes_a_node_restarts_nothing_there_and_always_ends() {
     // The pause would outlast the test.
     for also_kills_guard in [false, true] {
         whole(&cluster, "node-1", 3);
+        cluster.until("the guards allow another drill", || {
+            let plan = "drill pause node-3 --for 500s --no-probe --plan";
+            cluster.skep_output("node-1", plan).code == 0
+        });
         std::thread::scope(|scope| {
             let drill = scope.spawn(|| {
                 cluster.skep_output("node-1", "drill pause node-3 --for 500s --no-probe")
             });
-            cluster.until("the task is frozen", is_frozen);
+            cluster.until("the task is frozen", || is_frozen() || drill.is_finished());
+            assert!(!drill.is_finished(), "{:?}", drill.join());
             if also_kills_guard {
                 let find = "grep -l thaw-[a]fter-pause /proc/[0-9]*/cmdline | cut -d/ -f3";
                 cluster.shell("node-3", &format!("kill -9 $({find})"));

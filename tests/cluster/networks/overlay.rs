@@ -74,7 +74,10 @@ fn ask_often(cluster: &Cluster, client: &Value, name: &str) -> BTreeSet<String> 
 fn one_name_resolves_to_three_containers_on_three_nodes() {
     let cluster = Cluster::up(SKEP, 3, 0);
     let client = web_and_client(&cluster);
-    assert_eq!(ask_often(&cluster, &client, "web").len(), 3);
+    // Every request must succeed. But a node avoids a peer for 2 s once its replies are 200 ms late, as on a stalled machine.
+    cluster.until("all three tasks respond", || {
+        ask_often(&cluster, &client, "web").len() == 3
+    });
     let all = inside(&cluster, &client, || client::resolve("tasks.web"));
     let addresses: BTreeSet<String> = cluster
         .running("node-1", "web")

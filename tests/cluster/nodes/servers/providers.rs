@@ -125,11 +125,8 @@ fn bootstrap_behind_nat(encrypts: bool) {
         encrypts,
         "{status}"
     );
-    assert_eq!(
-        status.contains("traffic-unencrypted"),
-        !encrypts,
-        "{status}"
-    );
+    // Cleartext that the user has asked for is no problem.
+    assert!(!status.contains("traffic-unencrypted"), "{status}");
     if !encrypts {
         let reason = "node-1: its kernel lacks WireGuard";
         servers.fails(CLIENT, "skep swarm update --encrypt", reason);
