@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::option::{self, ROUTE, secret_env};
 use crate::route;
-use crate::spec::{MountSource, PLATFORM_LABEL, ServiceSpec, profiles};
+use crate::spec::{Hook, MountSource, PLATFORM_LABEL, ServiceSpec, profiles};
 
 /// What stands in place of a value.
 pub const HIDDEN: &str = "(hidden)";
@@ -86,7 +86,7 @@ pub fn own_labels(labels: &mut BTreeMap<String, String>) {
 }
 
 /// Returns a spec with the same entries, but without the values of its variables, sensitive labels and driver options.
-/// Its commands stay, because a caller names those in its own way.
+/// Its hooks are empty. Its other commands stay, because a caller names those in its own way.
 pub fn settings(spec: &ServiceSpec) -> ServiceSpec {
     let hide = |options: &mut BTreeMap<String, String>| {
         options
@@ -104,6 +104,13 @@ pub fn settings(spec: &ServiceSpec) -> ServiceSpec {
     labels(&mut container.labels);
     for variable in &mut container.env {
         variable.truncate(variable.find('=').unwrap_or(variable.len()));
+    }
+    for hook in container
+        .post_start
+        .iter_mut()
+        .chain(&mut container.pre_stop)
+    {
+        *hook = Hook::default();
     }
     for mount in &mut container.mounts {
         if let MountSource::Volume(volume) = &mut mount.source {

@@ -27,6 +27,8 @@ pub enum Feature {
     SuspendedTokens,
     /// The host's firewall applies to published ports and routes.
     HostFirewall,
+    /// Tasks run commands after their start and before their stop.
+    Hooks,
 }
 
 impl Feature {
@@ -56,6 +58,7 @@ impl Feature {
             Self::StateKey => "a separate key for the cluster's state",
             Self::SuspendedTokens => "readmitting a token",
             Self::HostFirewall => "applying the host's firewall",
+            Self::Hooks => "a service with post_start or pre_stop",
         }
     }
 }

@@ -23,7 +23,8 @@ use crate::resources::{Limits, Resources};
 pub use autoscale::Autoscale;
 pub use cgroup::{CgroupChange, CgroupOptions, IoControl, ResourceChange, Swap, cpu_list};
 pub use container::{
-    ContainerSpec, Device, DnsConfig, FileUse, Privileges, PullPolicy, STOP_GRACE, Seccomp, Ulimit,
+    ContainerSpec, Device, DnsConfig, FileUse, Hook, Privileges, PullPolicy, STOP_GRACE, Seccomp,
+    Ulimit,
 };
 pub use health::{HealthCheck, HealthTest};
 pub use mount::{Mount, MountSource, Propagation, VolumeUse};

@@ -1,6 +1,7 @@
 //! Services and stacks: modes, health, placement and scaling.
 
 pub mod health;
+pub mod hooks;
 pub mod modes;
 pub mod one_node;
 pub mod programs;

@@ -522,6 +522,8 @@ fn merged(known: Local, found: &RecoveredContainer) -> Local {
         stage,
         since: found.since,
         settled: known.settled,
+        has_run_post_start: known.has_run_post_start,
+        has_begun_pre_stop: known.has_begun_pre_stop,
         stopped: known.stopped,
         killed: known.killed && matches!(found.stage, RecoveredStage::Ended(_)),
         lacking: None,

@@ -132,6 +132,7 @@ fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
         "Stop settings",
         &(container.stop_signal, container.stop_grace, container.init),
     );
+    hide("Hooks", &(&container.post_start, &container.pre_stop));
     hide(
         "Kernel settings",
         &(

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use skep_proto::spec::{MountSource, ServiceSpec};
+use skep_proto::spec::{Mount, MountSource, ServiceSpec};
 
-use super::desired::DesiredFile;
+use super::desired::{DesiredFile, DesiredService, DesiredStack};
 use super::location::{ComposeError, SourceLocation};
 
 /// A value in which an unset variable has become an empty string.
@@ -72,7 +72,36 @@ pub(super) fn check_service(
     Ok(())
 }
 
-/// The same for a secret or config whose content changes.
+/// Refuses to take a service off data whose name lacks `COMPOSE_PROJECT_NAME`, which is empty for `docker stack`.
+pub(super) fn check_named_data(
+    desired: &DesiredStack,
+    service: &DesiredService,
+    old: &ServiceSpec,
+) -> Result<(), ComposeError> {
+    let written = service.spec.task.container.mounts.iter();
+    for mount in written.filter(|mount| desired.uses_name && !mount.read_only) {
+        let mut earlier = old.task.container.mounts.iter();
+        let earlier = earlier.find(|earlier| earlier.target == mount.target);
+        let count = |source: &str| source.matches(&desired.stack).count();
+        if let Some((before, after)) = earlier
+            .and_then(Mount::data_source)
+            .zip(mount.data_source())
+            && count(after) > count(before)
+        {
+            return Err(ComposeError::new(
+                &service.at,
+                format!(
+                    "service {} has its data in {before}, but would mount {after}, because COMPOSE_PROJECT_NAME is now the \
+                     stack's name; write the name that you want without that variable",
+                    old.name
+                ),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The same as [`check_service`] for a secret or config whose content changes.
 pub(super) fn check_file(blanks: &[Blank], file: &DesiredFile) -> Result<(), ComposeError> {
     let is_source = |blank: &&Blank| {
         blank.key == "content" && file.content.as_deref() == Some(blank.text.as_bytes())

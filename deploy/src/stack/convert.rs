@@ -110,5 +110,6 @@ pub fn convert(
         services,
         warnings: warnings.take(),
         blanks: project.blanks.clone(),
+        uses_name: project.uses_name,
     })
 }

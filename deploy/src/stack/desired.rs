@@ -27,6 +27,8 @@ pub struct DesiredStack {
     pub warnings: Vec<String>,
     /// The values that lack an unset variable.
     pub(super) blanks: Vec<Blank>,
+    /// Whether a value has `COMPOSE_PROJECT_NAME`.
+    pub(super) uses_name: bool,
 }
 
 impl DesiredStack {

@@ -199,6 +199,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
         if let Some(there) = there {
             belongs(desired, service, there)?;
             blanks::check_service(&desired.blanks, &there.spec, &service.spec)?;
+            blanks::check_named_data(desired, service, &there.spec)?;
         }
         let same = there.is_some_and(|there| {
             plan.bind(service, Some(there))

@@ -72,6 +72,8 @@ const KEYS: &[(&str, &[&str])] = &[
     ("--userns", &["userns_mode"]),
     ("--user", &["user"]),
     ("--workdir", &["working_dir"]),
+    ("post_start", &["post_start"]),
+    ("pre_stop", &["pre_stop"]),
 ];
 
 impl ServiceKeys {

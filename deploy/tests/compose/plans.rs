@@ -409,6 +409,22 @@ fn an_unset_variable_blanks_no_value_that_a_service_has() {
 }
 
 #[test]
+fn the_project_name_takes_no_service_off_its_data() {
+    let file =
+        |name: &str| format!("services: {{a: {{image: x, volumes: ['/srv/{name}/rows:/rows']}}}}");
+    let mut fixture = Fixture::new(&file("${COMPOSE_PROJECT_NAME}"));
+    fixture.stack = Some("shop".to_owned());
+    let desired = fixture.wanted().unwrap();
+
+    let refusal = plan(&desired, &deployed(&file("")))
+        .err()
+        .unwrap()
+        .to_string();
+    assert!(refusal.contains("has its data in /srv/"), "{refusal}");
+    assert!(plan(&desired, &deployed(&file("shop"))).is_ok());
+}
+
+#[test]
 fn a_migration_runs_when_a_service_that_waits_for_it_changes() {
     let file = "services:
   migrate: {image: x}

@@ -47,6 +47,17 @@ const LATER: &[[&str; 3]] = &[
     ],
     ["post_start: [{command: x}]", "post_start: !reset []", ""],
     [
+        "pre_stop: [{command: x}]",
+        "pre_stop: [{command: [x]}, {command: y z}]",
+        "pre_stop: [{command: x}, {command: [y, z]}]",
+    ],
+    [
+        "deploy: {placement: {preferences: [{spread: node.labels.a}]}}",
+        "deploy: {placement: {preferences: [{spread: node.labels.a}]}}",
+        "deploy: {placement: {preferences: [{spread: node.labels.a}]}}",
+    ],
+    ["<<: {user: a}, <<: {user: b}", "", "user: b"],
+    [
         "env_file: [{path: absent, required: False}]",
         "",
         "environment: {}",
@@ -247,11 +258,6 @@ fn a_key_that_changes_what_runs_is_refused_with_the_edit() {
             "4:5: services.web.volumes_from is not supported: remove it, and list",
         ),
         (
-            "post_start: [{command: x}]",
-            "from the service's entrypoint",
-        ),
-        ("pre_stop: [{command: x}]", "stop_signal"),
-        (
             "pre_start: [{command: x}]",
             "service_completed_successfully",
         ),
@@ -319,4 +325,33 @@ fn braces_of_an_application_are_refused_with_their_escape() {
         "{error}"
     );
     check(r#"a/{{"{{"}} .Device }}"#).unwrap();
+}
+
+#[test]
+fn what_docker_would_read_otherwise_is_named() {
+    let values =
+        "environment: {MASK: 022, PHP: 8.10, ON: True, A: '022', B: 8.1, C: 10, D: true, E: nan}";
+    let warnings = Fixture::new(&web(values)).warnings();
+    let named =
+        ["MASK", "PHP", "ON"].map(|name| warnings.contains(&format!("{name} is passed on")));
+    assert_eq!(
+        (named, warnings.matches("is passed on").count()),
+        ([true; 3], 3),
+        "{warnings}"
+    );
+
+    let mut two_files = Fixture::new(&web("")).file("docker-compose.yml", web("user: other"));
+    two_files.named.clear();
+    assert!(two_files.warnings().contains("docker-compose.yml is not"));
+
+    let foreign = Fixture::new(&web("")).file(".env", "source other.sh");
+    assert!(
+        foreign
+            .wanted()
+            .unwrap_err()
+            .contains("--env-file /dev/null")
+    );
+
+    let remote = Fixture::new(&format!("{}include: ['oci://localhost/app']", web("")));
+    assert!(remote.wanted().unwrap_err().contains("a remote project"));
 }

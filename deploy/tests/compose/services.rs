@@ -102,6 +102,14 @@ fn container_settings_are_converted() {
         ("read_only: yes", "read_only: true"),
         ("init: true", "init: true"),
         ("stop_signal: SIGUSR1", "stop_signal: Some(10)"),
+        (
+            "post_start: [{command: chown app /data, user: root, privileged: true, working_dir: /a, environment: [A=1]}]",
+            r#"post_start: [Hook { command: ["chown", "app", "/data"], env: ["A=1"], user: Some("root"), workdir: Some("/a"), privileged: true }]"#,
+        ),
+        (
+            "pre_stop: [{command: [flush]}]",
+            r#"pre_stop: [Hook { command: ["flush"]"#,
+        ),
         ("stop_grace_period: 1m30s", "stop_grace: 90s"),
         ("pull_policy: always", "pull: Always"),
         (

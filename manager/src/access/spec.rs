@@ -248,6 +248,8 @@ impl Survey<'_> {
             oom_score_adj,
             cgroup,
             namespaces,
+            post_start,
+            pre_stop,
             pull: _,
             entrypoint: _,
             args: _,
@@ -278,6 +280,8 @@ impl Survey<'_> {
         }
 
         self.privileges(privileges);
+        let mut hooks = post_start.iter().chain(pre_stop);
+        self.setting(!hooks.any(|hook| hook.privileged), "privileged", &());
         self.isolation(cgroup, namespaces);
         self.setting(
             !dns.servers.iter().any(|server| server.is_loopback()),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::level::Feature;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::login::Logins;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{FailureAction, PortSpec, Protocol, STACK_LABEL, ServiceSpec};
@@ -164,6 +164,11 @@ pub(super) fn validate_spec(
 ) -> Result<(), Status> {
     validate::changed_service(spec, old)
         .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
+    if spec.task.container.hooks().next().is_some() && !state.has(Feature::Hooks) {
+        return Err(Status::failed_precondition(
+            UpgradeNeeded(Feature::Hooks).to_string(),
+        ));
+    }
     limits::specs_in_use(state, spec)?;
     files::check_variables(state, spec, old)?;
     if templated(state, &spec.task) {

@@ -131,6 +131,7 @@ impl Stacks for Control {
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
         Ok(Response::new(wire::ListReleasesResponse {
+            has_hooks: state.has(Feature::Hooks),
             built: built_services(&state, stack),
             outdated_migrations: migrations::outdated(&state, stack),
             rollback_plan: rollback_plan.transpose()?,

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use skep_proto::expand::has_templates;
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
-use skep_proto::level::MINIMUM_VERSION;
+use skep_proto::level::{Feature, MINIMUM_VERSION};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::resources::Resources;
 use skep_proto::service::{PortBinding, Service};
@@ -36,6 +36,8 @@ pub enum Unfit {
     NoContainers,
     /// Its release is older than the oldest supported one.
     Outdated,
+    /// The task has hooks, which the node's release does not run.
+    NoHooks,
     /// The task is on an encrypted network, and the node's kernel has no WireGuard.
     NoWireguard,
     /// This constraint is not met.
@@ -84,6 +86,7 @@ impl Unfit {
             Self::DiskFault => "disk fault".to_owned(),
             Self::NoContainers => HostProblem::Containers.to_string(),
             Self::Outdated => format!("upgrade to skep {MINIMUM_VERSION} or later needed"),
+            Self::NoHooks => "upgrade needed for post_start and pre_stop".to_owned(),
             Self::NoWireguard => "kernel lacks WireGuard for encrypted networks".to_owned(),
             Self::Constraint(text) => format!("{text} not met"),
             Self::Platform(wanted) => format!("cannot run {wanted}"),
@@ -131,6 +134,7 @@ pub(super) fn unfit_alone(
 ) -> Option<Unfit> {
     unready(node)
         .next()
+        .or_else(|| cannot_run_hooks(spec, node))
         .or_else(|| cannot_encrypt(state, spec, node))
         .or_else(|| unsuitable(spec, node))
         .or_else(|| volumes::lacks_driver(state, spec, node))
@@ -167,6 +171,7 @@ pub(crate) fn all_unfit(
     node: &Node,
 ) -> Vec<Unfit> {
     let mut found: Vec<Unfit> = unready(node).collect();
+    found.extend(cannot_run_hooks(spec, node));
     found.extend(cannot_encrypt(state, spec, node));
     found.extend(unmet(spec, node).map(Unfit::Constraint));
     found.extend(wrong_platform(spec, node));
@@ -217,6 +222,11 @@ pub(crate) fn lacks_encryption(node: &Node) -> Option<Unfit> {
 pub fn templated(state: &State, spec: &TaskSpec) -> bool {
     let mut files = uses(spec).filter_map(|(id, _)| state.file(id));
     has_templates(&spec.container) || files.any(|file| file.spec.template)
+}
+
+fn cannot_run_hooks(spec: &TaskSpec, node: &Node) -> Option<Unfit> {
+    spec.container.hooks().next()?;
+    (!Feature::Hooks.is_at(node.description.level)).then_some(Unfit::NoHooks)
 }
 
 /// Checks constraints and platform, which exclude a node regardless of its load.

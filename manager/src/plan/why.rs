@@ -232,7 +232,11 @@ fn cost(unfit: &Unfit) -> u32 {
         Unfit::Port(_) => 3,
         Unfit::Cpu | Unfit::Memory | Unfit::Generic(_) => 4,
         Unfit::NotUp | Unfit::DiskFault => 6,
-        Unfit::Outdated | Unfit::NoWireguard | Unfit::Driver(_) | Unfit::NoContainers => 7,
+        Unfit::Outdated
+        | Unfit::NoHooks
+        | Unfit::NoWireguard
+        | Unfit::Driver(_)
+        | Unfit::NoContainers => 7,
         Unfit::VolumeMoving(_) => 0,
         Unfit::Volume(_) | Unfit::VolumeMoved(_) | Unfit::Share(_) | Unfit::OtherDriver(_) => 8,
         Unfit::Platform(_) => 20,
@@ -304,6 +308,7 @@ impl Explainer<'_> {
             | Unfit::SecondWriter(..)
             | Unfit::Affinity(..)
             | Unfit::Claimed
+            | Unfit::NoHooks
             | Unfit::NoWireguard
             | Unfit::Former => unfit.text(),
         }
@@ -327,6 +332,7 @@ impl Explainer<'_> {
             Unfit::NetworkFault => format!("fix the network of {name}: skep network doctor"),
             Unfit::DiskFault => format!("fix the disk of {name}: see its kernel log"),
             Unfit::NoContainers => format!("find the fix on {name} with: skep check"),
+            Unfit::NoHooks => format!("upgrade {name}: skep swarm upgrade"),
             Unfit::NoWireguard => format!("install the kernel module wireguard on {name}"),
             Unfit::Outdated => {
                 format!("upgrade {name} to skep {MINIMUM_VERSION} or later")

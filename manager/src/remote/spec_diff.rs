@@ -114,6 +114,8 @@ fn container(old: &ContainerSpec, new: &ContainerSpec, found: &mut Vec<&'static 
         shm_size,
         cgroup,
         namespaces,
+        post_start,
+        pre_stop,
     } = new;
     differ!(found, old,
         image => "--image",
@@ -143,6 +145,8 @@ fn container(old: &ContainerSpec, new: &ContainerSpec, found: &mut Vec<&'static 
         shm_size => "--shm-size",
         cgroup => "the CPU, swap and block I/O options",
         namespaces => "--pid, --ipc or --userns",
+        post_start => "post_start",
+        pre_stop => "pre_stop",
     );
     self::privileges(&old.privileges, privileges, found);
 }

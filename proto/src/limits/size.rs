@@ -56,7 +56,11 @@ fn container(spec: &ContainerSpec) -> usize {
     };
     let devices = privileges.devices.iter();
     let devices = devices.map(|it| texts([&it.source, &it.target, &it.permissions]));
+    let hooks = spec.hooks().map(|(_, hook)| {
+        texts(hook.command.iter().chain(&hook.env)) + texts(hook.user.iter().chain(&hook.workdir))
+    });
     let entries: usize = (spec.mounts.iter().map(mount))
+        .chain(hooks)
         .chain(spec.secrets.iter().map(file))
         .chain(spec.configs.iter().map(file))
         .chain(spec.hosts.iter().map(|(name, _)| ENTRY + name.len()))

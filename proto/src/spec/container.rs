@@ -71,6 +71,25 @@ pub struct ContainerSpec {
     pub cgroup: CgroupOptions,
     /// Its PID, IPC and user namespaces.
     pub namespaces: Namespaces,
+    /// Run in order once a task's program has started. The task is ready only after them, and fails with any of them.
+    pub post_start: Vec<Hook>,
+    /// Run in order before a task gets its stop signal, for at most `stop_grace` together.
+    pub pre_stop: Vec<Hook>,
+}
+
+/// A command that runs in a task's container.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Hook {
+    /// The program and its arguments.
+    pub command: Vec<String>,
+    /// `NAME=value` entries besides the container's. A name alone unsets the variable.
+    pub env: Vec<String>,
+    /// The default is the container's user.
+    pub user: Option<String>,
+    /// The default is the container's working directory.
+    pub workdir: Option<String>,
+    /// It has all capabilities.
+    pub privileged: bool,
 }
 
 impl ContainerSpec {
@@ -108,7 +127,15 @@ impl ContainerSpec {
             shm_size: None,
             cgroup: CgroupOptions::default(),
             namespaces: Namespaces::default(),
+            post_start: Vec::new(),
+            pre_stop: Vec::new(),
         }
+    }
+
+    /// Returns its hooks, each with its key in a stack file.
+    pub fn hooks(&self) -> impl Iterator<Item = (&'static str, &Hook)> {
+        let post_start = self.post_start.iter().map(|hook| ("post_start", hook));
+        post_start.chain(self.pre_stop.iter().map(|hook| ("pre_stop", hook)))
     }
 }
 

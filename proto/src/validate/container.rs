@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{Invalid, invalid};
-use crate::spec::{ContainerSpec, Device, HealthCheck, HealthTest, Privileges, Ulimit};
+use crate::spec::{ContainerSpec, Device, HealthCheck, HealthTest, Hook, Privileges, Ulimit};
 
 /// Every capability of Linux, without `CAP_`, in the order of their numbers (capabilities(7)).
 pub const CAPABILITIES: [&str; 41] = [
@@ -132,7 +132,23 @@ pub(super) fn check(container: &ContainerSpec) -> Result<(), Invalid> {
             "must be greater than 0; omit it for the default of 64m",
         ));
     }
+    container
+        .hooks()
+        .try_for_each(|(key, each)| hook(key, each))?;
     container.health.as_ref().map_or(Ok(()), health)
+}
+
+fn hook(key: &'static str, hook: &Hook) -> Result<(), Invalid> {
+    if hook.command.is_empty() {
+        return Err(invalid(key, "a hook needs a command"));
+    }
+    let mut texts = hook.command.iter().chain(&hook.env).chain(&hook.user);
+    if texts.any(|text| text.contains('\0')) {
+        return Err(invalid(key, "a value contains a zero byte"));
+    }
+    hook.workdir
+        .as_ref()
+        .map_or(Ok(()), |path| absolute(key, path))
 }
 
 fn identity(container: &ContainerSpec) -> Result<(), Invalid> {

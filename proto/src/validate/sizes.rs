@@ -260,6 +260,11 @@ impl Sizes {
             Some(HealthTest::Shell(line)) => self.add("--health-cmd", ARGUMENT, line.len()),
             Some(HealthTest::None) | None => {}
         }
+        for (key, hook) in spec.hooks() {
+            self.arguments(key, &hook.command);
+            self.arguments(key, &hook.env);
+            self.texts(key, hook.user.iter().chain(&hook.workdir));
+        }
         self.labels("--container-label", LABELS_SIZE, &spec.labels);
         self.texts("--hostname", &spec.hostname);
         self.texts("--user", &spec.user);

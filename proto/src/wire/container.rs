@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::field::{address, address_bytes, enumeration, id, list, message, millis, optional};
 use super::{WireError, WireId};
 use crate::spec::{
-    ContainerSpec, Device, DnsConfig, FileUse, HealthCheck, HealthTest, Mount, MountSource,
+    ContainerSpec, Device, DnsConfig, FileUse, HealthCheck, HealthTest, Hook, Mount, MountSource,
     Privileges, PullPolicy, Ulimit, VolumeUse,
 };
 use crate::wire;
@@ -42,6 +42,8 @@ impl From<&ContainerSpec> for wire::ContainerSpec {
             shm_size: spec.shm_size,
             cgroup: unless_default(&spec.cgroup),
             namespaces: unless_default(&spec.namespaces),
+            post_start: spec.post_start.iter().map(Into::into).collect(),
+            pre_stop: spec.pre_stop.iter().map(Into::into).collect(),
         }
     }
 }
@@ -86,7 +88,33 @@ impl TryFrom<wire::ContainerSpec> for ContainerSpec {
             shm_size: from.shm_size,
             cgroup: optional(from.cgroup, "cgroup")?.unwrap_or_default(),
             namespaces: optional(from.namespaces, "namespaces")?.unwrap_or_default(),
+            post_start: from.post_start.into_iter().map(Into::into).collect(),
+            pre_stop: from.pre_stop.into_iter().map(Into::into).collect(),
         })
+    }
+}
+
+impl From<&Hook> for wire::Hook {
+    fn from(hook: &Hook) -> Self {
+        Self {
+            command: hook.command.clone(),
+            env: hook.env.clone(),
+            user: hook.user.clone(),
+            workdir: hook.workdir.clone(),
+            privileged: hook.privileged,
+        }
+    }
+}
+
+impl From<wire::Hook> for Hook {
+    fn from(from: wire::Hook) -> Self {
+        Self {
+            command: from.command,
+            env: from.env,
+            user: from.user,
+            workdir: from.workdir,
+            privileged: from.privileged,
+        }
     }
 }
 

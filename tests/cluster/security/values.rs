@@ -14,7 +14,6 @@ services:
     image: skep/hello
     environment: {URL: "pg://shop:MARK$V@db"}
     volumes: ["rows:/rows"]
-    labels: {skep.note: MARK$V}
     logging: {driver: json-file, options: {tag: MARK$V}}
     deploy: {update_config: {monitor: 1ms}}
     x-skep:
@@ -27,6 +26,7 @@ services:
     entrypoint: [MARK$V]
     command: [-pMARK$V]
     healthcheck: {test: [CMD, MARK$V]}
+    post_start: [{command: [MARK$V], environment: {KEY: MARK$V}}]
     volumes: [{type: volume, source: share, target: /share}]
     deploy: {replicas: 0}
 volumes:
@@ -73,6 +73,7 @@ fn no_plan_history_or_event_shows_a_value() {
     for named in [
         "~ env URL",
         "~ args",
+        "~ post-start",
         r#""skep.backup-dump":"(hidden)""#,
         r#""Spec""#,
     ] {

@@ -509,7 +509,12 @@ fn carry_out(
             }),
         },
         Action::Unmount => return true,
-        Action::Test | Action::Wait(_) | Action::Rest | Action::Forget => return false,
+        Action::Test
+        | Action::PostStart
+        | Action::PreStop
+        | Action::Wait(_)
+        | Action::Rest
+        | Action::Forget => return false,
     };
     turn(held, stage, context);
     true

@@ -115,7 +115,8 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        let limit = grace.saturating_add(STOP_MARGIN);
+        let limit = grace.saturating_add(self.longest_pre_stop());
+        let limit = limit.saturating_add(STOP_MARGIN);
         if timeout(limit, stopped).await.is_err() {
             tracing::warn!("some tasks did not stop in {limit:?}");
         }
@@ -126,6 +127,17 @@ impl<E: TaskRuntime, K: Kernel> Agent<E, K> {
         };
         // The rest is reported after the reboot.
         let _ = timeout(REPORT_TIMEOUT, reported).await;
+    }
+
+    /// Returns how long the hooks of a task may delay its stop signal.
+    fn longest_pre_stop(&self) -> Duration {
+        let assignment = self.assignment.borrow().clone().unwrap_or_default();
+        let containers = assignment.tasks.values().map(|task| &task.spec.container);
+        let delayed = containers.filter(|container| !container.pre_stop.is_empty());
+        delayed
+            .map(|container| container.stop_grace)
+            .max()
+            .unwrap_or_default()
     }
 
     /// Whether other nodes may still send connections to a task.

@@ -57,6 +57,7 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         Stage::Attached if awaits_variables(task, local) => Action::Rest,
         Stage::Attached => Action::Create,
         Stage::Running { .. } if local.unwell.is_some() => end(task, local, now),
+        Stage::Running { .. } if lacks_post_start(task, local) => Action::PostStart,
         Stage::Running { .. } if can_mount_files(task, local) && now < local.give_again => {
             no_later(test(local, now), local.give_again)
         }
@@ -66,6 +67,10 @@ fn go(task: &AssignedTask, local: &Local, now: Moment) -> Action {
         Stage::Created if task.desired >= TaskState::Running => Action::Start,
         Stage::Created | Stage::Ended(_) | Stage::Removed(_) => Action::Rest,
     }
+}
+
+fn lacks_post_start(task: &AssignedTask, local: &Local) -> bool {
+    !local.has_run_post_start && !task.spec.container.post_start.is_empty()
 }
 
 /// Whether [`Action::Attach`] also creates the container. A sysctl may name an interface or override a setting of the
@@ -151,10 +156,11 @@ fn no_later(action: Action, latest: Moment) -> Action {
     }
 }
 
-/// Sends the stop signal, waits for the grace period, then kills.
+/// Runs the hooks, sends the stop signal, waits for the grace period, then kills.
 fn end(task: &AssignedTask, local: &Local, now: Moment) -> Action {
     let container = &task.spec.container;
     match local.stopped {
+        None if !local.has_begun_pre_stop && !container.pre_stop.is_empty() => Action::PreStop,
         None => Action::SignalStop(container.stop_signal),
         Some(at) => kill_after(at.after(container.stop_grace), local, now),
     }

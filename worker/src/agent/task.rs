@@ -34,6 +34,7 @@ mod check;
 pub(super) mod data;
 mod exec;
 mod files;
+mod hooks;
 mod panic;
 pub(super) mod ports;
 mod prepare;
@@ -177,6 +178,8 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                     check.map_or(HealthState::Never, |check| HealthState::By(begin(check)));
                 self.report_health(None);
             }
+            (Action::PostStart, Some(order)) => self.post_start(order).await,
+            (Action::PreStop, Some(order)) => self.pre_stop(order).await,
             (Action::Test, _) => self.test().await,
             (Action::Settle, _) => self.settle().await,
             (Action::SignalStop(signal), _) => {

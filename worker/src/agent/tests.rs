@@ -17,6 +17,7 @@ use skep_runtime::runtime::{ExecPlan, RunOutcome};
 
 mod fake;
 mod files;
+mod hooks;
 mod stop;
 mod writers;
 use crate::containers::{Exit, InjectedFile};

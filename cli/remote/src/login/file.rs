@@ -19,10 +19,15 @@ const DOCKER_IO: &str = "https://index.docker.io/v1/";
 /// The user name with which credential helpers mark an identity token.
 const TOKEN: &str = "<token>";
 
+/// Holds the same JSON as the file.
+const VARIABLE: &str = "DOCKER_AUTH_CONFIG";
+
 /// The current user's registry credentials.
 pub(crate) struct Logins {
     path: PathBuf,
     file: Map<String, Value>,
+    /// Those of [`VARIABLE`]. They come last, so that the login of a CI system does not hide a later `skep login`.
+    fallback: Option<Box<Self>>,
 }
 
 impl Logins {
@@ -30,26 +35,41 @@ impl Logins {
     pub(crate) fn open() -> anyhow::Result<Self> {
         let (named, home) = (std::env::var_os("DOCKER_CONFIG"), std::env::var_os("HOME"));
         let directory = directory(named, home)?;
-        Self::read(&directory.join("config.json"))
+        let variable = std::env::var(VARIABLE).unwrap_or_default();
+        Self::read(&directory.join("config.json"))?.with_variable(&variable)
+    }
+
+    pub(super) fn with_variable(mut self, value: &str) -> anyhow::Result<Self> {
+        self.fallback = Some(Box::new(Self::parse(
+            Path::new(VARIABLE),
+            value.as_bytes(),
+        )?));
+        Ok(self)
     }
 
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let file = match input::file(path, INPUT_FILE) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Map::new(),
-            Err(error) => {
-                return Err(error).with_context(|| format!("cannot read {}", path.display()));
-            }
-            Ok(bytes) if bytes.trim_ascii().is_empty() => Map::new(),
-            Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
+        match input::file(path, INPUT_FILE) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Self::parse(path, &[]),
+            Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
+            Ok(bytes) => Self::parse(path, &bytes),
+        }
+    }
+
+    fn parse(path: &Path, bytes: &[u8]) -> anyhow::Result<Self> {
+        let file = if bytes.trim_ascii().is_empty() {
+            Map::new()
+        } else {
+            serde_json::from_slice(bytes).with_context(|| {
                 format!(
                     "{} is not a valid Docker configuration file",
                     path.display()
                 )
-            })?,
+            })?
         };
         Ok(Self {
             path: path.to_owned(),
             file,
+            fallback: None,
         })
     }
 
@@ -65,11 +85,19 @@ impl Logins {
     pub(crate) fn registries(&self) -> std::collections::BTreeSet<String> {
         let sections = ["auths", "credHelpers"].map(|key| self.file.get(key)?.as_object());
         let keys = sections.into_iter().flatten().flat_map(|it| it.keys());
-        keys.map(|key| registry(Some(key))).collect()
+        let others = self.fallback.iter().flat_map(|logins| logins.registries());
+        keys.map(|key| registry(Some(key))).chain(others).collect()
     }
 
     /// Returns the credentials for a registry.
     pub(crate) fn get(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
+        match (self.stored(registry)?, &self.fallback) {
+            (None, Some(fallback)) => fallback.stored(registry),
+            (found, _) => Ok(found),
+        }
+    }
+
+    fn stored(&self, registry: &str) -> anyhow::Result<Option<RegistryAuth>> {
         if let Some(program) = self.program(registry) {
             let found = match program.get(key(registry))? {
                 None => written(&program, registry)

@@ -66,6 +66,27 @@ fn docker_config_is_read_and_other_keys_are_preserved() {
 }
 
 #[test]
+fn the_logins_of_a_ci_system_count_after_those_of_the_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let variable =
+        r#"{"auths":{"ci.lan":{"auth":"bWU6c2VzYW1l"},"own.lan":{"auth":"bWU6c2VzYW1l"}}}"#;
+    let logins = Logins::read(&directory.path().join("config.json")).unwrap();
+    let mut logins = logins.with_variable(variable).unwrap();
+    logins.put("own.lan", &auth("you", "pass", "")).unwrap();
+
+    assert_eq!(
+        logins.get("ci.lan").unwrap(),
+        Some(auth("me", "sesame", ""))
+    );
+    assert_eq!(
+        logins.get("own.lan").unwrap(),
+        Some(auth("you", "pass", ""))
+    );
+    let saved = std::fs::read_to_string(directory.path().join("config.json"));
+    assert!(!saved.unwrap().contains("ci.lan"));
+}
+
+#[test]
 fn an_invalid_login_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("config.json");

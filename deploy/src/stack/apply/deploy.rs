@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::Context;
 use futures_util::future::BoxFuture;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::spec::ServiceSpec;
 
 use super::call::{RejectReason, result_of_failure};
@@ -95,6 +96,19 @@ async fn build_plan(
     images: Option<ImageOptions<'_>>,
     stage: Stage,
 ) -> anyhow::Result<Plan> {
+    // A leader of the previous release would drop the hooks without a word.
+    let mut containers = desired
+        .services
+        .iter()
+        .map(|service| &service.spec.task.container);
+    if containers.any(|container| container.hooks().next().is_some())
+        && !turn::history(session.client, &desired.stack)
+            .await?
+            .has_hooks
+    {
+        return Err(RolloutResult::Refused(UpgradeNeeded(Feature::Hooks).to_string()).into());
+    }
+
     let present = match cluster::present(session.client).await {
         Err(error) if error.downcast_ref() == Some(&RejectReason::Denied) => {
             return match prune {

@@ -99,15 +99,10 @@ type Normalizer = fn(&mut Node, &str, &PathBase) -> Result<(), ComposeError>;
 
 fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeError> {
     let map = named(node, path)?;
-    for key in ["command", "entrypoint"] {
-        if !map
-            .get(key)
-            .is_some_and(|entry| base.is_unresolved(&entry.node))
-        {
-            change(map, key, path, lists::words)?;
-        }
+    program(map, path, base)?;
+    for key in ["post_start", "pre_stop"] {
+        change(map, key, path, |node, path| hooks(node, path, base))?;
     }
-    change(map, "environment", path, lists::variables)?;
     for key in ["labels", "sysctls"] {
         change(map, key, path, lists::table)?;
     }
@@ -160,6 +155,29 @@ fn service(node: &mut Node, path: &str, base: &PathBase) -> Result<(), ComposeEr
     within(map, "deploy", path, |map, path| {
         change(map, "labels", path, lists::table)
     })
+}
+
+/// Normalizes what a service and a hook both have.
+fn program(map: &mut Map, path: &str, base: &PathBase) -> Result<(), ComposeError> {
+    for key in ["command", "entrypoint"] {
+        if !map
+            .get(key)
+            .is_some_and(|entry| base.is_unresolved(&entry.node))
+        {
+            change(map, key, path, lists::words)?;
+        }
+    }
+    change(map, "environment", path, lists::variables)
+}
+
+fn hooks(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {
+    let Value::List(hooks) = &mut node.value else {
+        return Err(node.unlike(path, "a list, as in [{command: warm-up}]"));
+    };
+    for hook in hooks {
+        program(named(hook, path)?, path, base)?;
+    }
+    Ok(node)
 }
 
 fn build(mut node: Node, path: &str, base: &PathBase) -> Result<Node, ComposeError> {

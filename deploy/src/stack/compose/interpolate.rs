@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use skep_proto::limits::VARIABLE_DEPTH;
 
 use super::budget::Budget;
+use super::tree::yaml_integer;
 use super::tree::{Node, Value};
 use crate::stack::blanks::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
@@ -86,11 +87,27 @@ fn below(
             // A mode from a variable is a string to Compose, and so octal.
             if let Value::Text { text, quoted } = &mut entry.node.value {
                 *quoted |= key == "mode" && text.contains('$');
+                if !*quoted && matches!(path.last(), Some(&("environment" | "labels" | "args"))) && is_reformatted(text) {
+                    findings.differences.insert(format!(
+                        "{}: {key} is passed on as written, but Docker would read a number or a Boolean and change its form; \
+                         put the value that you want in quotes",
+                        entry.node.at
+                    ));
+                }
             }
             let path = [path, &[key.as_str()]].concat();
             below(&mut entry.node, &path, known, findings, budget)
         }),
     }
+}
+
+/// Whether Docker turns an unquoted value into another text, as `022` into `18` and `1.10` into `1.1`.
+fn is_reformatted(text: &str) -> bool {
+    let decimal = || text.parse::<f64>().ok().filter(|number| number.is_finite());
+    let number = yaml_integer(text).map(|number| number.to_string());
+    let number = number.or_else(|| decimal().map(|number| number.to_string()));
+    number.is_some_and(|number| number != text)
+        || matches!(text, "True" | "TRUE" | "False" | "FALSE")
 }
 
 /// Interpolates a value of a compose file: as Compose does, or as `docker stack` does if only that accepts it.

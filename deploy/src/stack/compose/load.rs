@@ -34,6 +34,8 @@ pub struct Project {
     pub(in crate::stack) contents: Contents,
     /// The values that lack an unset variable.
     pub(in crate::stack) blanks: Vec<Blank>,
+    /// Whether a value has [`PROJECT_NAME`].
+    pub(in crate::stack) uses_name: bool,
     /// The stack's name: from the request, `COMPOSE_PROJECT_NAME` or the files.
     pub name: Option<String>,
     /// The Compose files that were merged, as the user named them.
@@ -79,6 +81,7 @@ impl Project {
             contents: Contents::default(),
             name: None,
             blanks: Vec::new(),
+            uses_name: false,
             files: Vec::new(),
             ignored: Vec::new(),
             warnings: Vec::new(),
@@ -124,10 +127,8 @@ impl Project {
         let reads = Cell::new(0);
         let read = |path: &Path| {
             if reads.replace(reads.get() + 1) >= STACK_READS.max {
-                return Err(io::Error::new(
-                    io::ErrorKind::FileTooLarge,
-                    STACK_READS.exceeded(),
-                ));
+                let limit = STACK_READS.exceeded();
+                return Err(io::Error::new(io::ErrorKind::FileTooLarge, limit));
             }
             (around.read)(path)
         };
@@ -171,7 +172,8 @@ impl Project {
         let name = select::name(&mut loader, request, &files, &mut selection)?;
         let root = loader.merge(files, &selection.directory, &selection.variables)?;
         let mut warnings = loader.warnings();
-        if loader.findings.used.contains(PROJECT_NAME) {
+        let uses_name = loader.findings.used.contains(PROJECT_NAME);
+        if uses_name {
             warnings.extend(name.if_used?);
         }
 
@@ -187,6 +189,7 @@ impl Project {
             root: project::finish(root, &profiles, &service_files, &mut warnings)?,
             contents: loader.contents,
             blanks: [loader.findings.blanks, loader.file_blanks.take()].concat(),
+            uses_name,
             name: name.stack,
             files: selection.files,
             ignored: loader.ignored,
@@ -302,8 +305,17 @@ impl Loader<'_> {
                 budget: &self.budget,
                 blanks: &self.file_blanks,
             };
-            let read = source.dotenv(&decode(&bytes, &shown)?, &mut self.notes)?;
-            found.extend(read);
+            let read =
+                decode(&bytes, &shown).and_then(|text| source.dotenv(&text, &mut self.notes));
+            found.extend(read.map_err(|mut error| {
+                // docker stack does not read it, so it may belong to another program.
+                if optional && self.depth == 0 {
+                    error
+                        .text
+                        .push_str("; to deploy without this file, pass --env-file /dev/null");
+                }
+                error
+            })?);
         }
         if optional && self.depth == 0 {
             let own = found.keys().filter(|name| !known.contains_key(*name));

@@ -109,10 +109,28 @@ fn shown(node: &Node, folder: &str) -> String {
     format!("{folder}{name}")
 }
 
+/// Returns whether two nodes are equal, ignoring their source locations.
+pub fn same(one: &Node, other: &Node) -> bool {
+    match (&one.value, &other.value) {
+        (Value::Map(one), Value::Map(other)) => {
+            let keys = one.keys().eq(other.keys());
+            keys && one
+                .values()
+                .zip(other.values())
+                .all(|(one, other)| same(&one.node, &other.node))
+        }
+        (Value::List(one), Value::List(other)) => {
+            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| same(one, other))
+        }
+        (Value::Text { text: one, .. }, Value::Text { text: other, .. }) => one == other,
+        (one, other) => one == other,
+    }
+}
+
 fn join_set(base: Vec<Node>, over: Vec<Node>) -> Vec<Node> {
     let mut out = base;
     for node in over {
-        if !out.iter().any(|before| before.as_text() == node.as_text()) {
+        if !out.iter().any(|before| same(before, &node)) {
             out.push(node);
         }
     }
@@ -160,6 +178,8 @@ fn rule(path: &[String]) -> Rule {
             "cap_add" | "cap_drop" | "dns" | "dns_opt" | "dns_search" | "group_add" | "profiles"
             | "security_opt" | "tmpfs",
         ]
+        | ["post_start" | "pre_stop"]
+        | ["deploy", "placement" | "resources", ..]
         | ["networks", _, "aliases"]
         | ["build", "cache_from" | "tags"]
         | ["extra_hosts", _] => Rule::Set,

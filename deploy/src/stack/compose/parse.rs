@@ -244,7 +244,8 @@ impl<'a> Reader<'a> {
             }
             map.insert(text, Entry { at, node });
         }
-        for node in below {
+        // Only the docker stack of release 27 and earlier accepts a second merge key, and lets it win.
+        for node in below.into_iter().rev() {
             merge_below(&mut map, node)?;
         }
         Ok(Value::Map(map))

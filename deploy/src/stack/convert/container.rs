@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use skep_proto::image::ImageRef;
 use skep_proto::log::LogConfig;
 use skep_proto::spec::{
-    ContainerSpec, Device, DnsConfig, HealthCheck, HealthTest, LogDriver, Platform, Privileges,
-    PullPolicy, STOP_GRACE, Ulimit, host,
+    ContainerSpec, Device, DnsConfig, HealthCheck, HealthTest, Hook, LogDriver, Platform,
+    Privileges, PullPolicy, STOP_GRACE, Ulimit, host,
 };
 use skep_proto::unit;
 
@@ -82,6 +82,8 @@ pub fn container(fields: &Fields<'_>, names: &Names<'_>) -> Result<ContainerSpec
         shm_size: fields.bytes("shm_size")?.filter(|bytes| *bytes > 0),
         cgroup: isolation::cgroup(fields)?,
         namespaces: isolation::namespaces(fields)?,
+        post_start: hooks(fields, "post_start")?,
+        pre_stop: hooks(fields, "pre_stop")?,
     };
     security::apply(fields, names, &mut spec)?;
     Ok(spec)
@@ -111,6 +113,23 @@ fn command(fields: &Fields<'_>) -> Result<(Vec<String>, Vec<String>), ComposeErr
         ));
     }
     Ok((args, Vec::new()))
+}
+
+fn hooks(fields: &Fields<'_>, key: &str) -> Result<Vec<Hook>, ComposeError> {
+    let mut hooks = Vec::new();
+    for hook in fields.items(key)? {
+        let environment = hook.table("environment")?.into_iter();
+        hooks.push(Hook {
+            command: hook.words("command")?,
+            env: environment
+                .map(|(name, value)| format!("{name}={value}"))
+                .collect(),
+            user: hook.owned("user")?,
+            workdir: hook.container_path("working_dir")?,
+            privileged: hook.flag("privileged")?,
+        });
+    }
+    Ok(hooks)
 }
 
 fn pull_policy(fields: &Fields<'_>) -> Result<PullPolicy, ComposeError> {

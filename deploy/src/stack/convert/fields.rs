@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_proto::unit;
 
-use crate::stack::compose::tree::{Map, Node, Value};
+use crate::stack::compose::tree::{Map, Node, Value, yaml_integer};
 use crate::stack::location::{ComposeError, SourceLocation, nearest};
 
 /// A map and its path in the file.
@@ -326,20 +326,6 @@ impl<'a> Fields<'a> {
         });
         entries.collect()
     }
-}
-
-/// Parses an integer as Docker's YAML parser does: `0x1f`, `0o17`, `017`, `0b11`, `1_000`, `2.0`.
-fn yaml_integer(text: &str) -> Option<i128> {
-    let text = text
-        .strip_suffix(".0")
-        .unwrap_or(text)
-        .replace('_', "")
-        .to_ascii_lowercase();
-    let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
-    let prefixed = radixes
-        .iter()
-        .find_map(|(prefix, radix)| i128::from_str_radix(text.strip_prefix(prefix)?, *radix).ok());
-    prefixed.or_else(|| text.parse().ok())
 }
 
 /// Whether people choose this mode: whoever has a right can read, and has no right that the class before lacks.

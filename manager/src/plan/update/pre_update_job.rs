@@ -41,6 +41,9 @@ pub fn job_before(spec: &ServiceSpec, image: ImageRef, args: Vec<String>) -> Ser
         args,
         entrypoint: Vec::new(),
         hostname: None,
+        // They belong to the service's program.
+        post_start: Vec::new(),
+        pre_stop: Vec::new(),
         ..spec.task.container.clone()
     };
     let mut task = TaskSpec {

@@ -10,10 +10,10 @@ use crate::resources::Limits;
 use crate::service::{Rebalance, TaskMove};
 use crate::spec::{
     CgroupOptions, ContainerSpec, Device, DnsConfig, Echo, EndpointMode, FailureAction, FileUse,
-    HealthCheck, HealthTest, IoControl, IpcMode, LogDriver, Mode, Mount, MountSource, Namespaces,
-    NetworkUse, PidMode, Platform, PortSpec, Privileges, Propagation, PullPolicy, RestartCondition,
-    RestartPolicy, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
-    UsernsMode, VolumeUse,
+    HealthCheck, HealthTest, Hook, IoControl, IpcMode, LogDriver, Mode, Mount, MountSource,
+    Namespaces, NetworkUse, PidMode, Platform, PortSpec, Privileges, Propagation, PullPolicy,
+    RestartCondition, RestartPolicy, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig,
+    UpdateOrder, UsernsMode, VolumeUse,
 };
 use crate::time::ClusterTime;
 use crate::volume_move::{MovePhase, VolumeMove};
@@ -191,6 +191,18 @@ impl Generator {
             shm_size: self.option(|draw| draw.0.random()),
             cgroup: self.option(Self::cgroup).unwrap_or_default(),
             namespaces: self.option(Self::namespaces).unwrap_or_default(),
+            post_start: self.list(Self::hook),
+            pre_stop: self.list(Self::hook),
+        }
+    }
+
+    fn hook(&mut self) -> Hook {
+        Hook {
+            command: self.list(Self::text),
+            env: self.list(Self::text),
+            user: self.option(Self::text),
+            workdir: self.option(Self::text),
+            privileged: self.0.random(),
         }
     }
 

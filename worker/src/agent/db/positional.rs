@@ -66,6 +66,7 @@ impl Positional for TaskRecord {
             unhealthy,
             secrets: secrets.into_iter().map(FileRecord::new).collect(),
             configs: configs.into_iter().map(FileRecord::new).collect(),
+            ..Self::default()
         })
     }
 }

@@ -91,6 +91,10 @@ pub(super) struct TaskRecord {
     pub secrets: Vec<FileRecord>,
     #[prost(message, repeated, tag = "8")]
     pub configs: Vec<FileRecord>,
+    #[prost(bool, tag = "9")]
+    pub has_run_post_start: bool,
+    #[prost(bool, tag = "10")]
+    pub has_begun_pre_stop: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Message)]
@@ -179,6 +183,8 @@ impl TaskRecord {
             since_ms: local.since.unix_millis(),
             stopped: local.stopped.is_some(),
             killed: local.killed,
+            has_run_post_start: local.has_run_post_start,
+            has_begun_pre_stop: local.has_begun_pre_stop,
             ending: match &local.stage {
                 Stage::Ended(ending) => Some(ended(ending, false)),
                 Stage::Removed(ending) => Some(ended(ending, true)),
@@ -213,6 +219,8 @@ impl TaskRecord {
             // Restart the grace period, because it is unknown how long the daemon was down.
             stopped: self.stopped.then_some(now),
             killed: self.killed,
+            has_run_post_start: self.has_run_post_start,
+            has_begun_pre_stop: self.has_begun_pre_stop,
             lacking: None,
             note: String::new(),
             health: HealthState::Unknown(match self.healthy {

@@ -23,6 +23,10 @@ pub struct Local {
     pub since: WallTime,
     /// Connections queued before it was drained have been accepted, or the wait for that timed out.
     pub settled: bool,
+    /// Its `post_start` hooks have succeeded.
+    pub has_run_post_start: bool,
+    /// Its `pre_stop` hooks were started. They may end its program.
+    pub has_begun_pre_stop: bool,
     /// When the stop signal was sent.
     pub stopped: Option<Moment>,
     /// SIGKILL was sent.
@@ -33,7 +37,7 @@ pub struct Local {
     pub note: String,
     /// Its health check state.
     pub health: HealthState,
-    /// Set, with the reason, when it is stopped for being unhealthy.
+    /// Set, with the reason, when it is stopped for being unhealthy or for a failed hook.
     pub unwell: Option<String>,
     /// Revisions of the secrets and configs mounted in its container.
     pub files: BTreeMap<FileId, u64>,
@@ -210,6 +214,10 @@ pub enum Action {
     Start,
     /// Mount its secrets and configs, and send any signal that came with them; updates [`Local::files`].
     Give,
+    /// Run its `post_start` hooks; sets [`Local::has_run_post_start`] or [`Local::unwell`].
+    PostStart,
+    /// Run its `pre_stop` hooks; sets [`Local::has_begun_pre_stop`].
+    PreStop,
     /// Find out whether it has a health check; updates [`Local::health`].
     LearnCheck,
     /// Run its health check; updates [`Local::health`] or [`Local::unwell`].

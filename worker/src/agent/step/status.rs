@@ -39,6 +39,10 @@ pub(super) fn status(task: &AssignedTask, local: &Local, next: Action) -> TaskSt
         }
         Stage::Created if next == Action::Start => of(TaskState::Starting, "starting"),
         Stage::Created => of(TaskState::Ready, "waiting to be started"),
+        Stage::Running { pid } if next == Action::PostStart => TaskStatus {
+            pid: Some(*pid),
+            ..of(TaskState::Starting, "running post_start")
+        },
         Stage::Running { pid } => TaskStatus {
             pid: Some(*pid),
             ..running(local)
@@ -75,7 +79,8 @@ fn running(local: &Local) -> TaskStatus {
 
 /// A task that was told to stop is shut down, whatever its exit code; one that exited by itself is complete or failed.
 fn ended(local: &Local, ending: &Ending) -> TaskStatus {
-    let requested = (local.stopped.is_some() || local.killed) && local.unwell.is_none();
+    let was_stopped = local.stopped.is_some() || local.killed || local.has_begun_pre_stop;
+    let requested = was_stopped && local.unwell.is_none();
     let (state, exit_code) = match ending.cause {
         Cause::Exited(code) if requested => (TaskState::Shutdown, Some(code)),
         Cause::Exited(code) if local.unwell.is_some() => (TaskState::Failed, Some(code)),

@@ -139,7 +139,7 @@ impl TaskRuntime for FakeExec {
             return Err(ExecError::new("it does not run"));
         }
         Ok(RunOutcome {
-            code: Some(0),
+            code: Some(i32::from(plan.args == ["false"])),
             output: plan.args.join(" ").into_bytes(),
         })
     }

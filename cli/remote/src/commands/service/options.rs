@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use skep_proto::spec::{
     CgroupOptions, ContainerSpec, DnsConfig, EndpointMode, FailureAction, HealthCheck, HealthTest,
-    Mode, Namespaces, PortSpec, Privileges, Protocol, PublishMode, PullPolicy, RestartCondition,
-    RestartPolicy, STOP_GRACE, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit, UpdateConfig,
-    UpdateOrder,
+    Hook, Mode, Namespaces, PortSpec, Privileges, Protocol, PublishMode, PullPolicy,
+    RestartCondition, RestartPolicy, STOP_GRACE, Seccomp, ServiceSpec, Swap, TaskSpec, Ulimit,
+    UpdateConfig, UpdateOrder,
 };
 use skep_proto::unit::{bytes_text, cpus_text, duration_text, share_text};
 
@@ -18,7 +18,7 @@ use crate::commands::docker;
 
 /// An option of `skep service create` without its dashes, and its value (empty for a boolean flag).
 ///
-/// Values that managers set appear as pseudo-options: `platform`, `force`, and the `revision` of a secret or config.
+/// Values without a flag appear as pseudo-options: `platform`, `force`, the hooks, and the `revision` of a secret or config.
 pub(crate) type CliOption = (String, String);
 
 /// Returns the options that create this spec: the image, arguments and replica count, and all non-default values.
@@ -49,6 +49,22 @@ pub(crate) fn typed(spec: &ServiceSpec, names: &NetworkNames) -> Vec<CliOption> 
     options.rollout("update", update);
     options.rollout("rollback", rollback);
     options.0
+}
+
+fn hook(hook: &Hook) -> String {
+    let Hook {
+        command,
+        env,
+        user,
+        workdir,
+        privileged,
+    } = hook;
+    let mut parts = Vec::from_iter(privileged.then(|| "--privileged".to_owned()));
+    parts.extend(user.iter().map(|user| format!("--user={user}")));
+    parts.extend(workdir.iter().map(|path| format!("--workdir={path}")));
+    parts.extend(env.iter().map(|entry| format!("--env={entry}")));
+    parts.extend(command.iter().cloned());
+    words(&parts).unwrap_or_default()
 }
 
 fn ulimit(limit: &Ulimit) -> String {
@@ -215,6 +231,8 @@ impl Options {
             shm_size,
             cgroup,
             namespaces,
+            post_start,
+            pre_stop,
         } = container;
         self.put("image", docker::image(image));
         self.each("args", words(args));
@@ -232,6 +250,8 @@ impl Options {
         self.flag("init", *init);
         self.each("stop-signal", stop_signal.map(docker::signal));
         self.time("stop-grace-period", Some(*stop_grace), Some(STOP_GRACE));
+        self.each("post-start", post_start.iter().map(hook));
+        self.each("pre-stop", pre_stop.iter().map(hook));
         health.iter().for_each(|check| self.health(check));
         self.each("mount", mounts.iter().map(mount));
         self.each("secret", secrets.iter().map(file));

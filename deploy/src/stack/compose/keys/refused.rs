@@ -53,16 +53,8 @@ pub const SERVICE: &[Refused] = &[
     Refused::new("gpus", DEVICES),
     Refused::new("models", OUTSIDE),
     Refused::new(
-        "post_start",
-        "remove it, and run its command from the service's entrypoint",
-    ),
-    Refused::new(
         "pre_start",
         "move its command to a service of its own, and add that to depends_on with condition: service_completed_successfully",
-    ),
-    Refused::new(
-        "pre_stop",
-        "remove it, and run its command when the service's entrypoint gets the stop_signal",
     ),
     Refused::new("provider", OUTSIDE),
     Refused::new("runtime", "a service cannot choose its runtime; remove it").unless("runc"),

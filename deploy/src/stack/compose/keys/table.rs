@@ -91,6 +91,8 @@ const SERVICE: MapSchema = MapSchema {
         ("pids_limit", Value),
         ("platform", Value),
         ("ports", Listed(&PORT)),
+        ("post_start", Listed(&HOOK)),
+        ("pre_stop", Listed(&HOOK)),
         ("privileged", Value),
         ("profiles", Value),
         ("pull_policy", Value),
@@ -204,6 +206,18 @@ const HEALTHCHECK: MapSchema = MapSchema {
         ("start_period", Value),
         ("start_interval", Value),
         ("disable", Value),
+    ],
+    ignored: &[],
+    refused: &[],
+};
+
+const HOOK: MapSchema = MapSchema {
+    applies: &[
+        ("command", Value),
+        ("environment", Value),
+        ("privileged", Value),
+        ("user", Value),
+        ("working_dir", Value),
     ],
     ignored: &[],
     refused: &[],

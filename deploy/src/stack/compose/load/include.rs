@@ -63,8 +63,8 @@ fn remove_repeated(project: &mut Node, earlier: &Node, warnings: &mut Vec<String
             let Some(before) = earlier.get(section).and_then(|all| all.get(name)) else {
                 return true;
             };
-            let differs = !same(before, &entry.node);
-            if differs {
+            let differs = !merge::same(before, &entry.node);
+            if differs && entry.node.at != before.at {
                 warnings.push(format!(
                     "{}: {section}.{name}: another included file defines it too, at {}, and takes precedence where they differ",
                     entry.at, before.at
@@ -90,6 +90,10 @@ impl Included {
             let one = std::slice::from_ref(node);
             let list = node.as_list().unwrap_or(one).iter();
             list.map(|node| match node.as_text() {
+                Some(text) if text.contains("://") || text.starts_with("git@") => {
+                    let reason = "include: a remote project is not supported; download it, and name its file";
+                    Err(ComposeError::new(&node.at, reason))
+                }
                 Some(text) => Ok(directory.join(text)),
                 None => Err(node.unlike("include", "a file")),
             })
@@ -109,23 +113,5 @@ impl Included {
             env_files: paths(item.get("env_file"))?,
             files,
         })
-    }
-}
-
-/// Returns whether two nodes are equal, ignoring their source locations.
-fn same(one: &Node, other: &Node) -> bool {
-    match (&one.value, &other.value) {
-        (Value::Map(one), Value::Map(other)) => {
-            let keys = one.keys().eq(other.keys());
-            keys && one
-                .values()
-                .zip(other.values())
-                .all(|(one, other)| same(&one.node, &other.node))
-        }
-        (Value::List(one), Value::List(other)) => {
-            one.len() == other.len() && one.iter().zip(other).all(|(one, other)| same(one, other))
-        }
-        (Value::Text { text: one, .. }, Value::Text { text: other, .. }) => one == other,
-        (one, other) => one == other,
     }
 }

@@ -15,8 +15,8 @@ use crate::stack::location::{ComposeError, SourceLocation};
 const DEFAULT_FILES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
-    "docker-compose.yaml",
     "docker-compose.yml",
+    "docker-compose.yaml",
 ];
 
 /// What a project is read from.
@@ -50,7 +50,7 @@ pub fn files(loader: &mut Loader<'_>, request: &Request) -> Result<Selection, Co
         files.extend(list(&variables, "COMPOSE_FILE", separator).map(PathBuf::from));
     }
     if files.is_empty() {
-        files.push(default_file(around)?);
+        files.push(default_file(around, &mut loader.notes)?);
     }
 
     // `COMPOSE_FILE` may name a project elsewhere, whose `.env` adds to the one that named it.
@@ -175,15 +175,24 @@ fn list<'a>(
     items.map(str::trim).filter(|item| !item.is_empty())
 }
 
-fn default_file(around: &ProjectEnv<'_>) -> Result<PathBuf, ComposeError> {
+fn default_file(
+    around: &ProjectEnv<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<PathBuf, ComposeError> {
     // One that is too large is not passed over for the next.
-    let found =
+    let mut existing =
         DEFAULT_FILES
             .iter()
-            .find(|name| match (around.read)(&around.directory.join(name)) {
+            .filter(|name| match (around.read)(&around.directory.join(name)) {
                 Ok(_) => true,
                 Err(error) => error.kind() == io::ErrorKind::FileTooLarge,
             });
+    let found = existing.next();
+    if let Some((used, other)) = found.zip(existing.next()) {
+        warnings.push(format!(
+            "{used} is used, and {other} is not; name the file with -c"
+        ));
+    }
     found.map(PathBuf::from).ok_or_else(|| {
         let place = SourceLocation::whole(&around.directory.to_string_lossy());
         let names = DEFAULT_FILES.join(", ");
