@@ -32,6 +32,17 @@ pub fn is_generated(source: &str) -> bool {
     source.len() == 64 && source.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
+/// How the name of the directory starts into which a restore downloads a bind mount.
+pub const NEW_COPY: &str = ".skep-restore-";
+/// The same for the directory in which a mount point keeps its former content.
+pub const FORMER_COPY: &str = ".skep-outdated-";
+
+/// Whether an entry at the top of a source is one of those. Backups leave them out.
+pub fn is_restore_copy(name: &std::ffi::OsStr) -> bool {
+    let name = name.to_string_lossy();
+    name.starts_with(NEW_COPY) || name.starts_with(FORMER_COPY)
+}
+
 /// Returns what a restore calls the copy of a source that it replaces. No prune removes a volume with such a name.
 pub fn former_name(source: &str, number: u64) -> String {
     // The rest of the 255 bytes of a volume's name is for the suffix.

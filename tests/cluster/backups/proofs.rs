@@ -320,6 +320,46 @@ fn nested_binds_reach_their_reader_and_a_volume_fills_another_service() {
 
 #[test]
 #[ignore = "slow tier"]
+fn a_directory_is_restored_at_a_mount_point_and_behind_a_link() {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
+    site.configure("");
+    let top = "/run/lab/store";
+    let prepare = "mkdir disk bound real behind; mount -t tmpfs none disk; mount --bind real bound; ln -s behind link";
+    site.cluster.shell(ON, &format!("cd {top}; {prepare}"));
+    let mounts = ["disk", "bound", "link"]
+        .map(|name| format!("--mount type=bind,source={top}/{name},target=/{name}"));
+    site.create_counter("db", ON, &format!("{QUICK_STOP} {}", mounts.join(" ")));
+
+    for round in ["first", "second"] {
+        site.exec(
+            ON,
+            "db",
+            &format!("echo {round} | tee /disk/mark /bound/mark >/link/mark"),
+        );
+        let backup = site.back_up("db");
+        assert!(
+            !site
+                .restic(&format!("ls --no-lock {backup}"))
+                .contains(".skep-outdated")
+        );
+        site.exec(
+            ON,
+            "db",
+            "echo later | tee /disk/mark /bound/mark /link/mark >/disk/new",
+        );
+
+        site.ok("backup restore db");
+        let found = site.exec(ON, "db", "cat /disk/mark /bound/mark /link/mark; ls /disk");
+        assert_eq!(found, format!("{round}\n{round}\n{round}\nmark"));
+    }
+    let former = site
+        .cluster
+        .shell(ON, &format!("cat {top}/disk/.skep-outdated-*/new"));
+    assert_eq!(former, "later\nlater\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn the_password_rotates_only_to_a_key_of_the_repository_and_variables_may_be_utf16() {
     let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
     site.write("s3.env", b"\xff\xfeA\0=\0b\0");

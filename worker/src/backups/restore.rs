@@ -3,15 +3,15 @@
 //! The empty file `fetched` says that all copies are verified and durable. From then on, a copy that is missing has been
 //! installed. The file is renamed to `installed` after the last one, and stays.
 
+mod in_place;
 mod load;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use skep_proto::backup::{former_name, is_bind};
+use skep_proto::backup::{NEW_COPY, former_name, is_bind};
 use skep_proto::ids::RequestId;
 use skep_proto::validate;
 use skep_proto::wire;
@@ -41,8 +41,10 @@ pub(crate) struct Restore {
     sources: BTreeMap<String, u64>,
     /// The name in the backup of each source that has another there.
     stored_as: BTreeMap<String, String>,
-    /// The volume that binds each directory. Such a volume is restored as its directory.
+    /// The volume or the symbolic link that leads to each directory. It is restored as that directory.
     bound_by: BTreeMap<String, String>,
+    /// The directories that are restored [`in_place`].
+    mount_points: BTreeSet<String>,
     is_dump: bool,
     /// The task that has loaded the dump has stopped.
     is_loaded: bool,
@@ -70,19 +72,35 @@ fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
-/// Replaces each source that binds a directory with that directory, and returns the volumes by their directories. A drill
-/// gets plain copies of them.
+/// Returns where a symbolic link leads, also while a restore has renamed that.
+fn link_target(path: &Path) -> Option<PathBuf> {
+    let target = path.parent()?.join(path.read_link().ok()?);
+    let beside = || {
+        Some(
+            target
+                .parent()?
+                .canonicalize()
+                .ok()?
+                .join(target.file_name()?),
+        )
+    };
+    target.canonicalize().ok().or_else(beside)
+}
+
+/// Replaces each source that binds a directory, or is a link to one, with that directory. Returns those sources by their
+/// directories. A drill gets plain copies of them.
 fn as_directories(backups: &Backups, message: &mut wire::NodeRestore) -> BTreeMap<String, String> {
     let mut bound_by = BTreeMap::new();
-    let volumes = message
-        .sources
-        .keys()
-        .filter(|source| !is_bind(source) && !message.drill);
-    for name in Vec::from_iter(volumes.cloned()) {
-        let known = backups
-            .0
-            .volumes
-            .bound_directory(&name, &Default::default());
+    let sources = message.sources.keys().filter(|_| !message.drill);
+    for name in Vec::from_iter(sources.cloned()) {
+        let known = if is_bind(&name) {
+            link_target(Path::new(&name))
+        } else {
+            backups
+                .0
+                .volumes
+                .bound_directory(&name, &Default::default())
+        };
         let known = known.map(|path| path.to_string_lossy().into_owned());
         let Some(directory) = known.or_else(|| message.directories.remove(&name)) else {
             continue;
@@ -112,6 +130,12 @@ impl Restore {
         }
 
         let bound_by = as_directories(backups, &mut message);
+        let binds = message
+            .sources
+            .keys()
+            .filter(|source| is_bind(source) && !message.drill);
+        let mounted = binds.filter(|source| in_place::is_mount_point(Path::new(source)));
+        let mount_points = mounted.cloned().collect();
 
         let lock = {
             let mut locks = backups.0.restores.lock();
@@ -125,6 +149,7 @@ impl Restore {
             sources: message.sources,
             stored_as: message.stored_as,
             bound_by,
+            mount_points,
             is_dump: message.dump,
             is_loaded: message.loaded,
             is_drill: message.drill,
@@ -177,13 +202,25 @@ impl Restore {
 
     /// Returns restic's target for a source. It is on the file system where the copy is to be.
     fn target_of(&self, source: &str) -> PathBuf {
-        let beside = Path::new(source)
-            .parent()
-            .filter(|_| is_bind(source) && !self.is_drill);
-        beside.map_or_else(
+        let path = Path::new(source);
+        let holder = if self.mount_points.contains(source) {
+            Some(path)
+        } else {
+            path.parent().filter(|_| is_bind(source) && !self.is_drill)
+        };
+        holder.map_or_else(
             || self.directory.join(DOWNLOAD),
-            |parent| parent.join(format!(".skep-restore-{}", self.id)),
+            |holder| holder.join(format!("{NEW_COPY}{}", self.id)),
         )
+    }
+
+    /// Returns the name of the copy of a source that is replaced.
+    fn former(&self, source: &str) -> String {
+        if self.mount_points.contains(source) {
+            let path = in_place::former(Path::new(source), self.number);
+            return path.to_string_lossy().into_owned();
+        }
+        former_name(source, self.number)
     }
 
     /// Returns restic's targets, each with its sources.
@@ -308,21 +345,22 @@ impl Restore {
             self.backups.0.volumes.check_replaceable(name)?;
         }
 
-        for path in self.binds().map(Path::new) {
-            let device = |path: &Path| path.metadata().ok().map(|about| about.dev());
-            let is_mounted = exists(path) && device(path) != path.parent().and_then(device);
+        for source in self.binds() {
+            let path = Path::new(source);
+            let link = self.bound_by.get(source).filter(|name| is_bind(name));
+            let is_stuck = self.mount_points.contains(source) && !in_place::is_exchangeable(path);
             let standalone = self.backups.0.standalone.running();
             let all = self.backups.0.standalone.with_tasks();
             let mut others = self.binds().map(Path::new).filter(|other| *other != path);
             // The leader compares only the paths, so it would neither stop nor restart such a task.
             let is_alias = |mount: &Mounted| {
-                mount
-                    .source
-                    .as_ref()
-                    .is_some_and(|source| !source.starts_with(path))
+                mount.source.as_ref().is_some_and(|source| {
+                    !source.starts_with(path) && link.is_none_or(|link| !source.starts_with(link))
+                })
             };
-            let reason = if path.is_symlink() || is_mounted {
-                "it is a link or a mount point, so a new copy cannot take its place; choose another node, or use restic itself"
+            let reason = if path.is_symlink() || is_stuck {
+                "it is a link, a mounted file, or a mount point with another in it, so a new copy cannot take its place; \
+                 choose another node, or use restic itself"
             } else if standalone
                 .iter()
                 .any(|container| mounts(container, path).next().is_some())
@@ -421,10 +459,7 @@ impl Restore {
             if !exists(&restore.directory.join(INSTALLED)) {
                 restore.replace_all()?;
             }
-            let names = restore
-                .sources
-                .keys()
-                .map(|source| former_name(source, restore.number));
+            let names = restore.sources.keys().map(|source| restore.former(source));
             let volumes = &restore.backups.0.volumes;
             let was_renamed = |name: &String| {
                 if is_bind(name) {
@@ -450,7 +485,8 @@ impl Restore {
 
         let bound = binds
             .iter()
-            .filter_map(|directory| self.bound_by.get(*directory));
+            .filter_map(|directory| self.bound_by.get(*directory))
+            .filter(|name| !is_bind(name));
         for name in names.iter().copied().chain(bound) {
             volumes.check_stopped(name)?;
         }
@@ -467,10 +503,15 @@ impl Restore {
 
         for source in binds {
             let path = Path::new(source);
-            if exists(path) {
-                rename(path, Path::new(&former_name(source, self.number)))?;
+            let former = PathBuf::from(self.former(source));
+            if self.mount_points.contains(source) {
+                in_place::exchange(path, &self.downloaded(source), &former)?;
+            } else {
+                if exists(path) {
+                    rename(path, &former)?;
+                }
+                rename(&self.downloaded(source), path)?;
             }
-            rename(&self.downloaded(source), path)?;
             sync(&self.target_of(source))?;
         }
         for name in names {

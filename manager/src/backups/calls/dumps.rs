@@ -21,7 +21,9 @@ const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The percentage by which the dump after a load may be smaller. Dumps of the same data differ by a few percent: a load
 /// gives PostgreSQL's objects other IDs, and another order compresses differently.
-const DEFAULT_TOLERANCE: u32 = 10;
+const UNCHECKED_TOLERANCE: u32 = 10;
+/// The user's check judges the data, of which much may have expired. The size only shows whether the service has kept anything.
+const CHECKED_TOLERANCE: u32 = 99;
 
 /// Returns `None` if the files of the part are saved.
 pub(crate) fn command(
@@ -114,7 +116,11 @@ impl BackupCalls {
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
-            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
+            tolerance: tolerance.unwrap_or(if restore.command.is_empty() {
+                UNCHECKED_TOLERANCE
+            } else {
+                CHECKED_TOLERANCE
+            }),
         };
         drop(state);
 

@@ -21,6 +21,7 @@ use skep_fs::attributes::{Attributes, Unsupported};
 use skep_fs::create::{self, Special};
 use skep_fs::tree;
 use skep_fs::walk::{Node, Visit, by_descriptor};
+use skep_proto::backup::is_restore_copy;
 
 use super::hashes::{self, Stamp};
 use super::is_copied;
@@ -209,6 +210,10 @@ struct Pass<'a> {
 impl<'a> Pass<'a> {
     fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
         (self.interrupt)()?;
+        if node.depth == 1 && node.path.file_name().is_some_and(is_restore_copy) {
+            node.select_content(Vec::new());
+            return Ok(());
+        }
         if let Some(tracker) = self
             .mirror
             .tracker
