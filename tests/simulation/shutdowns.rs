@@ -85,6 +85,22 @@ fn tasks_that_belong_on_the_node_wait_for_it() {
 }
 
 #[test]
+fn the_writer_of_a_share_goes_on_elsewhere() {
+    let mut bench = running(2, 1, |spec| {
+        let share = "source=rows,target=/data,volume-opt=type=nfs,volume-opt=device=:/rows";
+        spec.task.container.mounts = vec![skep_proto::mount::mount(share).unwrap()];
+        spec.lost_after = Some(Duration::from_secs(60));
+    });
+    let old = bench.only();
+    bench.shut_down(NodeId::new(1));
+    bench.reports(&old, TaskState::Shutdown, Some(0));
+    bench.shut_down(NodeId::new(1));
+    bench.session(1, SessionState::Silent);
+    bench.converge();
+    assert_eq!((bench.places(), bench.running(1)), (vec![2], 1));
+}
+
+#[test]
 fn a_start_first_update_does_not_repeat_a_task_that_runs_once() {
     let mut bench = running(2, 1, |it| {
         it.update = start_first();

@@ -76,6 +76,10 @@ impl Node {
         *self.user_service.write() = None;
         self.streams.close();
         if let Phase::Active(active) = std::mem::replace(&mut *phase, Phase::Inactive) {
+            // The successor of a task that writes to a share waits until the managers know that it has ended.
+            if active.manager.is_none() && active.worker.connected().borrow().is_some() {
+                active.worker.stop_tasks().await;
+            }
             active.stop.cancel();
             active.proxy.close().await;
             active.worker.leave().await?;

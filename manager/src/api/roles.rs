@@ -147,6 +147,14 @@ impl Control {
                 }
             }));
         }
+        if departure == Departure::Left
+            && let Some(share) = crate::plan::fence::unfenced_share(state, node.id)
+        {
+            return Err(Status::failed_precondition(format!(
+                "a task on {name} writes to {share}, and its successor could start before it has stopped; first run: \
+                 skep node drain --wait {name}"
+            )));
+        }
         if departure == Departure::LeftByForce {
             return Ok(());
         }

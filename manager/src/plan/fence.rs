@@ -78,6 +78,14 @@ pub(super) fn holds_back<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
     data::share_of(state, task).filter(|_| may_run && !is_given_up && !spec.fenced)
 }
 
+/// Returns a share that a task on a node writes to without a lease. Once that node is removed, nothing holds its successor back.
+pub fn unfenced_share(state: &State, node: NodeId) -> Option<&str> {
+    let mut tasks = state
+        .tasks_on(node)
+        .filter(|task| !task.status.state.ended() && !is_fenced(state, task));
+    tasks.find_map(|task| data::share_of(state, task))
+}
+
 /// Whether the leader has had sessions with more than half of the nodes for a whole lease. None of them has prolonged one.
 fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
     // The silent node does not know those that have joined since.

@@ -12,7 +12,7 @@ use skep_proto::task::{Task, TaskState};
 
 use super::draft::Draft;
 use super::filter::{self, Unfit};
-use super::{node_loss, orchestrate, stateful};
+use super::{data, node_loss, orchestrate, stateful};
 use crate::state::State;
 
 /// Stops the running tasks of `nodes`. Other tasks get no traffic, so their node stops them by itself.
@@ -63,6 +63,10 @@ pub(super) fn awaited_node(
     let placed = slot.filter(|it| it.node.is_some() && it.desired < TaskState::Remove);
     let last = placed.max_by_key(|it| (it.created, it.id))?;
     let node = state.node(last.node.filter(|it| draft.shutting_down.contains(it))?)?;
+    // Nobody could tell later whether a new writer of a share has started there.
+    if data::share_of(state, last).is_some() {
+        return None;
+    }
     let waits = stateful::lost_after(state, task) > Some(node_loss::period(state));
     if !waits && stateful::end_of_turn(state, task, node.id).is_none() {
         return None;
