@@ -153,13 +153,9 @@ fn false_success(timeline: &Timeline, client: &Client, command: &Command) -> Opt
     );
 
     let has_served = !before.is_empty() && !before.contains(&false);
-    let is_warned_of = command
-        .output
-        .lines()
-        .any(|line| line.to_lowercase().contains("warning") && line.contains(client.service));
     let has_to_serve = command.goal == Goal::Serve(client.service)
         || has_served && command.goal != Goal::Stop(client.service);
-    (has_to_serve && !is_warned_of && !after.contains(&true)).then(|| {
+    (has_to_serve && !after.contains(&true)).then(|| {
         format!(
             "skep {} succeeds, and then client {} fails",
             command.line, client.name
@@ -274,7 +270,7 @@ mod tests {
             (with_command(18..25, Goal::Other, 11, ""), None),
             (
                 with_command(18..25, Goal::Other, 0, "warning: web stops"),
-                None,
+                Some(35),
             ),
             (with_command(18..25, Goal::Stop("web"), 0, ""), None),
             (with_command(9..24, Goal::Serve("web"), 0, ""), Some(35)),

@@ -31,7 +31,7 @@ use skep_harness::cluster::pause;
 use faults::Fault;
 use invariants::Violation;
 use operations::Operation;
-use site::{Layout, Site};
+use site::{Layout, Site, Storage};
 use timeline::{Recorder, Timeline};
 
 /// Long enough for an outage that begins with the fault or with the command to break each invariant.
@@ -105,7 +105,15 @@ fn record(site: &Site, pair: Pair, delay: Duration) -> Timeline {
 fn run(pair: Pair, seed: u64) -> bool {
     let index = pair.fault as u64 * 100 + pair.operation as u64;
     let mut random = StdRng::seed_from_u64(seed * 10_000 + index);
+    // An anonymous volume ends with its service, which a rename removes.
+    let kinds = if pair.operation == Operation::Rename {
+        3
+    } else {
+        Storage::ALL.len()
+    };
+    let turn = pair.fault as usize + pair.operation as usize + usize::try_from(seed / 2).unwrap();
     let layout = Layout {
+        storage: Storage::ALL[turn % kinds],
         exposed: if seed.is_multiple_of(2) {
             "db"
         } else {
@@ -126,7 +134,7 @@ fn run(pair: Pair, seed: u64) -> bool {
     violations.retain(|violation| !pair.accepts(violation));
     let name = pair.name();
     if violations.is_empty() {
-        println!("passed: {name}, seed {seed}");
+        println!("passed: {name}, seed {seed}, {:?}", layout.storage);
         return true;
     }
 

@@ -7,7 +7,7 @@ use skep_harness::cluster::{Cluster, pause};
 use skep_harness::packages;
 use skep_lab::DaemonStatus;
 
-use crate::site::{self, BYSTANDER, MANAGER, Site, VICTIM};
+use crate::site::{BYSTANDER, MANAGER, Site, VICTIM};
 use crate::timeline::{Command, Goal, Recorder};
 
 const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
@@ -168,7 +168,7 @@ impl Operation {
             }),
             Self::Rename => {
                 run("service rm db", Goal::Stop("db"));
-                run(&site::database("db-renamed", ""), Goal::Serve("db"));
+                run(&site.database("db-renamed", ""), Goal::Serve("db"));
             }
             Self::Backup => run("backup now db", Goal::Other),
             Self::GoodRelease => run(

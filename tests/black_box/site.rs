@@ -27,6 +27,7 @@ const COMMAND_SECONDS: &str = "150";
 pub const NO_VERDICT: i32 = 124;
 
 const APP: &str = "localhost/shop:1";
+const DATABASE_WITH_VOLUME: &str = "localhost/postgres:volume";
 const SHARED_FLAGS: &str =
     "--restart-delay 1s --update-monitor 2s --rollback-monitor 1s --stop-grace-period 3s";
 const HEALTH_FLAGS: &str = "--health-interval 2s --health-timeout 2s --health-retries 2 --health-start-period 60s \
@@ -39,12 +40,51 @@ const START_DATABASE: &str = "bin=$(echo /usr/lib/postgresql/*/bin); \
 static IMAGES: LazyLock<[PathBuf; 3]> =
     LazyLock::new(|| [application(), programs::redis(), programs::postgres()]);
 
+/// Each node has its own.
+const DIRECTORY: &str = "/run/lab/store/rows";
+
+/// Where the database keeps its files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Storage {
+    NamedVolume,
+    BindMount,
+    BoundDirectory,
+    AnonymousVolume,
+    ImageVolume,
+}
+
+impl Storage {
+    /// Another service can name those before the last two.
+    pub const ALL: [Self; 5] = [
+        Self::NamedVolume,
+        Self::BindMount,
+        Self::BoundDirectory,
+        Self::AnonymousVolume,
+        Self::ImageVolume,
+    ];
+
+    /// Returns the mount and the image of `service create`.
+    fn arguments(self) -> String {
+        let source = match self {
+            Self::NamedVolume => "source=rows".to_owned(),
+            Self::BindMount => format!("type=bind,source={DIRECTORY}"),
+            Self::BoundDirectory => format!(
+                "source=rows,volume-opt=type=none,volume-opt=o=bind,volume-opt=device={DIRECTORY}"
+            ),
+            Self::AnonymousVolume => "type=volume".to_owned(),
+            Self::ImageVolume => return DATABASE_WITH_VOLUME.to_owned(),
+        };
+        format!("--mount {source},target=/rows postgres:15")
+    }
+}
+
 /// What the seed chooses.
 #[derive(Clone, Copy, Debug)]
 pub struct Layout {
     /// The service whose only task is on the victim: `db` or `cache`. The other is on the bystander.
     pub exposed: &'static str,
     pub starts_first: bool,
+    pub storage: Storage,
 }
 
 pub struct Site {
@@ -104,9 +144,34 @@ impl Site {
         for archive in images {
             site.require(&format!("image load -q -i {}", archive.display()));
         }
+        site.prepare_storage();
         site.require("network create back");
         site.create_services();
         site
+    }
+
+    fn prepare_storage(&self) {
+        for node in [MANAGER, BYSTANDER, VICTIM] {
+            let create = format!("install -d -o 100 -g 100 -m 700 {DIRECTORY}");
+            self.cluster.shell(node, &create);
+        }
+        if self.layout.storage == Storage::ImageVolume {
+            let context = self.files.path();
+            fs::write(context.join("Dockerfile"), "FROM postgres:15\nVOLUME /rows").unwrap();
+            self.require(&format!(
+                "build -q -t {DATABASE_WITH_VOLUME} {}",
+                context.display()
+            ));
+        }
+    }
+
+    /// Returns the command that creates the database.
+    pub fn database(&self, name: &str, flags: &str) -> String {
+        let script = START_DATABASE.replace('\'', "\"");
+        let storage = self.layout.storage.arguments();
+        format!(
+            "service create {flags} --name {name} {SHARED_FLAGS} --network name=back,alias=db {storage} /bin/sh -c '{script}'"
+        )
     }
 
     fn create_services(&self) {
@@ -121,7 +186,7 @@ impl Site {
             ))
         };
 
-        self.place("db", || self.require(&database("db", "-d")));
+        self.place("db", || self.require(&self.database("db", "-d")));
         self.place("cache", || {
             create(&format!(
                 "--name cache --publish {CACHE_PORT}:{CACHE_PORT} --update-order {order} redis:7"
@@ -213,13 +278,4 @@ impl Site {
         let task = tasks.iter().find(|task| task["node"] == node).unwrap();
         task["pid"].as_u64().unwrap().try_into().unwrap()
     }
-}
-
-/// Returns the command that creates the database.
-pub fn database(name: &str, flags: &str) -> String {
-    let script = START_DATABASE.replace('\'', "\"");
-    format!(
-        "service create {flags} --name {name} {SHARED_FLAGS} --network name=back,alias=db \
-         --mount source=rows,target=/rows postgres:15 /bin/sh -c '{script}'"
-    )
 }
