@@ -141,11 +141,9 @@ fn protect_data(state: &State, service: &Service, job: &mut ServiceSpec) -> Vec<
     }
 
     let mut warnings = Vec::new();
-    // The planner follows a volume, but knows nothing of a directory.
-    if mounts
-        .iter()
-        .any(|mount| matches!(mount.source, MountSource::Bind { .. }))
-    {
+    // The planner sends the run to recorded data. A directory that the service has not written to has no record.
+    let is_bind = |mount: &&mut Mount| matches!(mount.source, MountSource::Bind { .. });
+    if mounts.iter().any(is_bind) && !state.has_own_data(service, Slot::Replica(1)) {
         let placed = state
             .tasks_of(service.id)
             .filter_map(|task| Some((task, task.node?)));

@@ -44,6 +44,8 @@ pub struct TaskCondition {
     pub is_stuck: bool,
     /// As the only writer of a share, it runs under a lease.
     pub is_leased: bool,
+    /// It reads data that is now written on another node, and gives way to a task there.
+    pub is_stray: bool,
 }
 
 /// A task as stored in the cluster state.

@@ -23,6 +23,7 @@ pub fn check_maintenance(seeds: &Seeds) {
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
+    println!("{reboots} turns have succeeded");
     assert!(
         seeds.is_replay() || reboots >= 2 * seeds.count(),
         "only {reboots} turns have succeeded"

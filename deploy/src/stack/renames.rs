@@ -6,66 +6,79 @@
 use skep_proto::constraint::{Constraint, Key, Operator};
 use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
-use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec};
+use skep_proto::spec::{Mode, ServiceSpec};
 
+use super::desired::DesiredService;
 use super::location::ComposeError;
 use super::plan::Plan;
 
-/// How a new service relates to a leftover one with the same data.
-#[derive(PartialEq, Eq, Debug)]
-enum Overlap {
-    /// It runs the same program, so it is the same service under a new name.
-    Renamed(String),
-    /// It may share the data on purpose.
-    Shared(String),
-}
-
-/// Returns the warnings for a deploy that leaves the leftover services running.
+/// Checks a deploy that leaves the leftover services running.
 ///
 /// # Errors
-/// Fails if a service was renamed, and would run twice on its data.
-pub(super) fn check(plan: &Plan) -> Result<Vec<String>, ComposeError> {
-    let mut warnings = Vec::new();
+/// Fails if a new service would write beside one of them. Its image or its variables may have changed with its name.
+pub(super) fn check(plan: &Plan) -> Result<(), ComposeError> {
     for step in plan.services.iter().filter(|step| step.present.is_none()) {
         for left in &plan.left_over {
-            let (new, old) = (&step.wanted.spec.name, &left.spec.name);
-            match overlap(&step.wanted.spec, &left.spec) {
-                Some(Overlap::Renamed(data)) => {
-                    let reason = format!(
-                        "{old} is no longer in the files, but still runs the same program on {data}; add --prune to \
-                         replace it with {new}, or set x-skep.{}: many if both may write at once",
-                        VOLUME_WRITERS.key
-                    );
-                    return Err(step.wanted.refusal("--mount", &reason));
-                }
-                Some(Overlap::Shared(data)) => warnings.push(format!(
-                    "{new} writes to {data}, and so does {old}, which is no longer in the files. If {new} replaces it, \
-                     remove it with --prune"
-                )),
-                None => {}
+            if let Some(data) = shared_data(&step.wanted.spec, &left.spec) {
+                let reason = format!(
+                    "{} is no longer in the files, but still writes to {data}; add --prune --atomic=false to replace it \
+                     with {}, or set x-skep.{}: many if both may write at once",
+                    left.spec.name, step.wanted.spec.name, VOLUME_WRITERS.key
+                );
+                return Err(step.wanted.refusal("--mount", &reason));
             }
         }
     }
-    Ok(warnings)
+    Ok(())
 }
 
-fn overlap(new: &ServiceSpec, old: &ServiceSpec) -> Option<Overlap> {
+/// Returns each new service with a leftover one that has the same image, whatever its tag.
+pub(super) fn candidates(plan: &Plan) -> impl Iterator<Item = (&DesiredService, &str)> {
+    let new = plan.services.iter().filter(|step| step.present.is_none());
+    new.flat_map(|step| {
+        let image = repository(&step.wanted.spec.task.container.image.name);
+        let old = plan.left_over.iter().map(|left| &left.spec);
+        old.filter(move |old| repository(&old.task.container.image.name) == image)
+            .map(|old| (&step.wanted, old.name.as_str()))
+    })
+}
+
+/// Checks that `new`, which is likely to be `old` under another name, mounts the anonymous volume that has its data.
+///
+/// # Errors
+/// Names the volume.
+pub(super) fn check_anonymous(
+    new: &DesiredService,
+    old: &str,
+    volume: &str,
+) -> Result<(), ComposeError> {
+    let mut sources = new.spec.task.container.written_sources();
+    if sources.any(|source| source == volume) {
+        return Ok(());
+    }
+    let reason = format!(
+        "it seems to replace {old}, and would start without the data in its anonymous volume {volume}. Mount that as an \
+         external volume; or, to start empty, first run: skep service rm {old}"
+    );
+    Err(new.refusal("--mount", &reason))
+}
+
+fn repository(image: &str) -> &str {
+    let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    tagged.map_or(image, |(repository, _)| repository)
+}
+
+fn shared_data(new: &ServiceSpec, old: &ServiceSpec) -> Option<String> {
     let allows_many =
         |spec: &ServiceSpec| spec.options().volume_writers == Some(VolumeWriters::Many);
-    if allows_many(new) || allows_many(old) {
+    if allows_many(new) || allows_many(old) || have_separate_copies(new, old) {
         return None;
     }
 
     let old_data = own_data(old);
-    let data = own_data(new)
+    own_data(new)
         .into_iter()
-        .find(|data| old_data.contains(data))?;
-    if is_same_program(&new.task.container, &old.task.container) && !have_separate_copies(new, old)
-    {
-        Some(Overlap::Renamed(data))
-    } else {
-        Some(Overlap::Shared(data))
-    }
+        .find(|data| old_data.contains(data))
 }
 
 /// Whether two services write only to local volumes, and their constraints keep them on different nodes.
@@ -125,22 +138,9 @@ fn own_data(spec: &ServiceSpec) -> Vec<String> {
         .collect()
 }
 
-/// The tag is ignored, because a rename may come with an upgrade.
-fn is_same_program(one: &ContainerSpec, other: &ContainerSpec) -> bool {
-    repository(&one.image.name) == repository(&other.image.name)
-        && one.entrypoint == other.entrypoint
-        && one.args == other.args
-        && one.env == other.env
-}
-
-fn repository(image: &str) -> &str {
-    let tagged = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
-    tagged.map_or(image, |(repository, _)| repository)
-}
-
 #[cfg(test)]
 mod tests {
-    use skep_proto::spec::{Mount, MountSource, TaskSpec, VolumeUse};
+    use skep_proto::spec::{ContainerSpec, Mount, MountSource, TaskSpec, VolumeUse};
 
     use super::*;
 
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_service_with_its_own_copy_on_another_node_gets_a_warning() {
+    fn a_renamed_service_with_its_own_copy_on_another_node_is_accepted() {
         let pinned = |constraint: &str, is_share: bool| {
             let mut spec = service("postgres:15", "rows", 1);
             spec.task.constraints.push(constraint.parse().unwrap());
@@ -182,38 +182,37 @@ mod tests {
             ("node.labels.zone==b", false, true),
         ] {
             let old = pinned("node.hostname==a", is_share);
-            let found = overlap(&pinned(constraint, is_share), &old).unwrap();
-            assert_eq!(
-                matches!(found, Overlap::Renamed(_)),
-                is_refused,
-                "{constraint} {is_share}"
-            );
+            let found = shared_data(&pinned(constraint, is_share), &old);
+            assert_eq!(found.is_some(), is_refused, "{constraint} {is_share}");
         }
     }
 
     #[test]
     fn a_renamed_service_does_not_run_twice_on_its_data() {
-        let renamed = |name: &str| Some(Overlap::Renamed(format!("volume {name}")));
-        let shared = Some(Overlap::Shared("volume rows".to_owned()));
+        let renamed = |name: &str| Some(format!("volume {name}"));
         let per_slot = "rows-{{.Task.Slot}}";
 
         for (image, volume, replicas, expected) in [
             ("postgres:15", "rows", 1, renamed("rows")),
             ("postgres:16", "rows", 1, renamed("rows")),
             ("postgres:15", per_slot, 3, renamed(per_slot)),
-            ("backup:1", "rows", 1, shared),
+            ("backup:1", "rows", 1, renamed("rows")),
             ("postgres:15", "rows", 0, None),
             ("postgres:15", "rows", 3, None),
             ("postgres:15", "{{.Service.Name}}", 1, None),
         ] {
             let old = service("postgres:15", volume, replicas);
             let mut new = service(image, volume, 1);
-            assert_eq!(overlap(&new, &old), expected, "{image} {volume} {replicas}");
+            assert_eq!(
+                shared_data(&new, &old),
+                expected,
+                "{image} {volume} {replicas}"
+            );
 
             // The advice.
             new.labels
                 .insert(VOLUME_WRITERS.label.to_owned(), "many".to_owned());
-            assert_eq!(overlap(&new, &old), None);
+            assert_eq!(shared_data(&new, &old), None);
         }
     }
 }

@@ -237,6 +237,9 @@ pub(crate) fn warnings(state: &State, restore: &Restore) -> Vec<String> {
         .filter_map(|slot| sources::node_of(state, service?, slot));
     for node in former.filter(|node| *node != restore.node && !state.is_down(*node)) {
         for user in binds::users(state, restore, node) {
+            if state.can_follow(user.service, &[restore.node]) {
+                continue;
+            }
             warnings.insert(format!(
                 "{} stays on the former bind mount on {}",
                 user.service.spec.name,

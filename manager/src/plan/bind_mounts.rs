@@ -42,7 +42,11 @@ pub(super) fn place(
     };
     let may_write = service.spec.mode.replicas() == Some(1)
         && state.volumes_of(last.id).iter().any(is_anonymous);
-    if kept_path(old, spec).is_none() && !may_write {
+    // A directory that has got another name is most likely still on that node.
+    let is_renamed = service.spec.is_single_writer(old)
+        && old.container.written_paths().next().is_some()
+        && spec.container.written_paths().next().is_some();
+    if kept_path(old, spec).is_none() && !may_write && !is_renamed {
         return None;
     }
 

@@ -128,15 +128,17 @@ pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
     }
 }
 
-/// Whether the only replica of a service has written to an anonymous volume, which its next task takes over.
+/// Whether the only replica of a service has an anonymous volume, which its next task takes over. It may first write to that when
+/// it stops.
 pub(super) fn has_anonymous_data(state: &State, task: &Task) -> bool {
     let service = state.service(task.service);
-    service.is_some_and(|service| state.uses_anonymous_volumes(service)) && {
-        let volumes = slot_volumes::owned_by_task(state, task);
-        volumes
-            .iter()
-            .any(|volume| volume.anonymous.is_some() && volume.exclusive)
-    }
+    let service = service.filter(|service| state.uses_anonymous_volumes(service));
+    service
+        .zip(state.template(task.service, task.template))
+        .is_some_and(|(service, spec)| {
+            let volumes = slot_volumes::anonymous(state, service, spec, task.slot);
+            volumes.iter().any(|volume| volume.exclusive)
+        })
 }
 
 /// Whether tasks may have data on their node that another node lacks. A move that nobody needs leaves them alone.

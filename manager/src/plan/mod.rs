@@ -204,6 +204,7 @@ pub(crate) fn pass_with_operations(
     // These stop or move tasks. They come before slots are filled, so that a successor is created in the same pass.
     update::withdraw_unprepared(&mut draft);
     volume_move::stop_users(&mut draft);
+    volumes::stop_strays(&mut draft);
     scale_down::prepare(&mut draft);
     rebalance::advance_all(&mut draft);
 

@@ -28,6 +28,7 @@ pub(super) use placement::{Placement, Wait, place, unfit};
 pub(crate) use placement::{is_live, is_with_silent_node, waiting, waits_for};
 pub(super) use plugins::lacks_driver;
 pub(crate) use plugins::{check_removal, uses_plugin};
+pub(super) use readers::stop_strays;
 pub(super) use writers::{end_second_writer, forbids_overlap};
 pub(crate) use writers::{is_sole, writer_on_each_node};
 

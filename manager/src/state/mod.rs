@@ -339,6 +339,7 @@ impl State {
                     state.conditions.insert(node, condition);
                 }
                 SnapshotObject::TaskCondition(id, condition) => {
+                    state.index.strays.extend(condition.is_stray.then_some(id));
                     state.task_conditions.insert(id, condition);
                 }
                 SnapshotObject::UpdateCondition(id, condition) => {
@@ -373,6 +374,8 @@ struct Index {
     leaving: OrdSet<(ServiceId, Slot, TaskId)>,
     /// Tasks that should run, and are a restart. The record of a slot's restarts does not follow a task to another slot.
     restarted: OrdSet<(ServiceId, Slot, TaskId)>,
+    /// Tasks with [`TaskCondition::is_stray`].
+    strays: OrdSet<TaskId>,
     by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,
     by_file: OrdSet<(FileId, ServiceId)>,

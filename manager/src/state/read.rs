@@ -68,7 +68,8 @@ impl State {
                 matches!(service.spec.mode, Mode::Replicated { .. })
                     && (service.moving.contains(&task.id)
                         || task.node.is_some_and(surges)
-                        || self.is_evacuated(task))
+                        || self.is_evacuated(task)
+                        || self.index.strays.contains(&task.id))
             })
     }
 
@@ -314,7 +315,8 @@ impl State {
             .conditions
             .values()
             .flat_map(|condition| &condition.moving);
-        let moving = moving.chain(evacuated).filter_map(|id| self.task(*id));
+        let moving = moving.chain(evacuated).chain(&self.index.strays);
+        let moving = moving.filter_map(|id| self.task(*id));
         there.chain(moving).filter(gives).map(|task| task.slot)
     }
 

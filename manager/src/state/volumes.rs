@@ -10,6 +10,7 @@ mod nodes;
 mod operations;
 mod restore;
 mod sources;
+mod strays;
 mod tasks;
 mod writes;
 
@@ -672,14 +673,23 @@ impl State {
             volume: Arc::make_mut(&mut record),
             events: Vec::new(),
             stop: Vec::new(),
+            strays: Vec::new(),
             is_adoption: false,
         };
         edit(&mut change);
-        let VolumeEdit { events, stop, .. } = change;
+        let VolumeEdit {
+            events,
+            stop,
+            strays,
+            ..
+        } = change;
         self.volumes.store(name, &before, &services, record);
         self.volumes.events.extend(events);
         for task in stop {
             self.shut_down(task);
+        }
+        for task in strays {
+            self.note_stray(task);
         }
     }
 }

@@ -279,6 +279,11 @@ impl World {
 
         let name = &service.spec.name;
         let operations = match rng.below(20) {
+            // No machine there restores an anonymous volume.
+            0..=3 if let Some(mounts) = &mut self.mounts => {
+                mounts.request_backup(service);
+                vec![backups::request(&state, name)]
+            }
             0 | 1 => vec![backups::request(&state, name)],
             2 | 3 => {
                 let all = oracle.repository.iter().enumerate();
@@ -346,6 +351,10 @@ impl World {
                 if state.applied() == self.newest.applied() {
                     let check = captures_current_copies(&state, &capture, self.disks.as_ref()?);
                     self.note(33, check);
+                    if let Some(mounts) = &mut self.mounts {
+                        let check = mounts.capture(&state, &capture);
+                        self.note(40, check);
+                    }
                 }
                 self.backups.as_mut()?.save(capture, self.disks.as_ref()?)
             }

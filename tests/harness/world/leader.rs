@@ -269,6 +269,11 @@ impl Leader {
         }
     }
 
+    /// Drops the status of a task. Its machine repeats it.
+    pub(super) fn withhold(&mut self, task: TaskId) {
+        self.reports.remove(&task);
+    }
+
     /// One entry with the last state of each task that was reported.
     pub fn gather(&mut self, (time, wall): (ClusterTime, WallTime)) -> Option<Entry> {
         if (self.reports.is_empty() && self.described.is_empty()) || self.proposed(Kind::Report) {

@@ -81,6 +81,7 @@ impl World {
             held.is_some_and(|it| it.number == connection)
         });
         let time = self.time(number);
+        self.report_mounts(number, leader);
         if self.has_space(number)
             && let Some(entry) = leader.gather(time)
         {
@@ -211,7 +212,7 @@ impl World {
         self.note(9, same);
     }
 
-    fn has_space(&self, number: u64) -> bool {
+    pub(super) fn has_space(&self, number: u64) -> bool {
         let manager = self.managers.get(&number);
         manager.is_some_and(|it| it.has_space(self.now))
     }

@@ -26,6 +26,7 @@ mod machine;
 pub mod maintenance;
 mod manager;
 pub mod many;
+mod mounts;
 pub mod partial;
 mod pauses;
 mod program;
@@ -60,6 +61,7 @@ pub use identities::{IdentitySummary, simulate_with_identities};
 use links::{Host, Links};
 use machine::{Heartbeat, Machine};
 use manager::{Disk, Manager, Members, Payload, Record};
+pub use mounts::{MountSummary, simulate_with_mounts};
 pub use pauses::{PauseSummary, simulate_with_pauses};
 use rng::Rng;
 use user::User;
@@ -160,6 +162,8 @@ struct World {
     /// `None` if services have no named volumes.
     disks: Option<volumes::Disks>,
     writers: writers::Oracle,
+    /// `None` unless services have every kind of mount.
+    mounts: Option<mounts::Oracle>,
     /// `None` unless the user renames services, has machines join again, and prunes.
     identities: Option<identities::Identities>,
     /// `None` unless all stops are planned.
@@ -342,6 +346,7 @@ impl World {
             posted: 0,
             user: User::default(),
             disks: None,
+            mounts: None,
             writers: writers::Oracle::default(),
             identities: None,
             stops: None,
@@ -399,6 +404,7 @@ impl World {
         self.follow();
         self.run_machines();
         self.use_disks();
+        self.use_mounts();
         self.check_writers();
         self.change_identities();
         self.route_requests();
@@ -466,9 +472,11 @@ impl World {
         let backups = self.backups.as_ref().zip(self.disks.as_mut());
         let restored = backups.is_some_and(|(oracle, disks)| oracle.observe(after, entry, disks));
         // A user's choice of another copy, or of a backup, stops tasks, whatever an update has promised.
-        let follows = self.disks.is_some() && volumes::stops_a_reader(before, after, entry);
-        if !chosen && !restored && !follows && !self.stops_beside_updates(before) {
+        if !chosen && !restored && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
+        }
+        if let Some(mounts) = &mut self.mounts {
+            mounts.observe(before, after, entry);
         }
         self.check_versions(before, after);
         self.check_scheduling(before, after);

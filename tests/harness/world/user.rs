@@ -104,6 +104,8 @@ pub struct User {
     pub volumes: bool,
     /// It uses bind mounts in place of some.
     pub bind_mounts: bool,
+    /// It uses every kind of mount.
+    pub all_mounts: bool,
     /// It uses schedules, affinity and priorities.
     pub scheduling: bool,
     /// It uses routes.
@@ -145,6 +147,9 @@ impl User {
             }
             Command::Create(service) if self.routes => {
                 Command::Create(super::routes::give(service, rng))
+            }
+            Command::Create(service) if self.all_mounts => {
+                Command::Create(super::mounts::give(&service, rng))
             }
             Command::Create(service) if self.backups => {
                 Command::Create(super::backups::give(&service, rng))

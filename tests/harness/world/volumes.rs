@@ -28,6 +28,7 @@ use super::bug::Bug;
 use super::calls::{Response, failure};
 use super::leader::{Kind, Leader};
 use super::machine::Machine;
+use super::mounts;
 use super::rng::Rng;
 use crate::builders;
 use crate::check::Check;
@@ -133,30 +134,14 @@ pub(super) fn choice(rng: &mut Rng) -> Choice {
     }
 }
 
-/// Returns the volume or bind mount of a task, and whether it is writable.
+/// Returns the first local volume or bind mount of a task, and whether it is writable.
 pub(super) fn volume_of(task: &AssignedTask) -> Option<(String, bool)> {
     let mount = task.spec.container.mounts.first()?;
     let name = mount
-        .data_source()?
+        .data_source()
+        .filter(|name| !name.starts_with(mounts::SHARE))?
         .replace("{{.Task.Slot}}", &task.slot.to_string());
     Some((name, !mount.read_only))
-}
-
-/// Whether applying an entry has stopped a task that only reads, because its writer has started on another node.
-pub(super) fn stops_a_reader(before: &State, after: &State, entry: &LogEntry) -> bool {
-    let is_planned = |id| {
-        let mut changes = entry.entry.changes.iter();
-        changes.any(|change| matches!(change, Change::PutTask(task) if task.id == id))
-    };
-    after.tasks().any(|task| {
-        let spec = after.template(task.service, task.template);
-        task.desired > TaskState::Running
-            && before
-                .task(task.id)
-                .is_some_and(|old| old.desired <= TaskState::Running)
-            && spec.is_some_and(|spec| spec.container.mounts.iter().any(|mount| mount.read_only))
-            && !is_planned(task.id)
-    })
 }
 
 impl Disks {
@@ -304,6 +289,7 @@ impl Disks {
         let empty = self.copies.get(&key).map(BTreeSet::is_empty);
         let mut report = CopyReport {
             name: name.to_owned(),
+            local_directory: name.starts_with(mounts::DIRECTORY),
             empty: empty.or(is_bind(name).then_some(true))?,
             ..Default::default()
         };

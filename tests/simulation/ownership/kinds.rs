@@ -1,6 +1,6 @@
 //! Every kind of mount is data once a task has written to it: bind mounts, anonymous volumes and shares.
 
-use skep_harness::world::simulate_with_bind_mounts;
+use skep_harness::world::{simulate_with_bind_mounts, simulate_with_mounts};
 use skep_manager::plan::fence;
 use skep_manager::plan::volumes::check_new;
 use skep_proto::assignment::{MountData, SlotData, TaskData};
@@ -74,6 +74,25 @@ fn bind_mounts_keep_their_writes_in_random_worlds() {
 }
 
 #[test]
+fn every_kind_of_mount_keeps_its_writes_and_its_one_writer_in_random_worlds() {
+    let seeds = Seeds::first(20);
+    let mut inherited = 0;
+    let mut succeeded = 0;
+    let mut captured = 0;
+    for seed in seeds.iter() {
+        let summary =
+            simulate_with_mounts(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken:?}"));
+        inherited += summary.inherited;
+        succeeded += summary.succeeded;
+        captured += summary.captured;
+    }
+    println!(
+        "{inherited} anonymous volumes and {succeeded} shares were taken over, {captured} backups"
+    );
+    assert!(seeds.is_replay() || inherited.min(succeeded).min(captured) > 0);
+}
+
+#[test]
 fn a_slot_waits_for_its_node_only_once_it_has_written() {
     for (source, how) in [
         ("/srv/db", &mounting(BIND) as &dyn Fn(&mut ServiceSpec)),
@@ -132,6 +151,73 @@ fn the_next_task_gets_an_anonymous_volume_that_is_first_written_at_the_stop() {
 
     bench.change(policy("empty"));
     assert_eq!(bench.data_of(&new), SlotData::default());
+}
+
+#[test]
+fn a_single_writer_that_first_writes_at_its_stop_gets_no_successor_without_that_data() {
+    for (source, how) in [
+        ("/srv/db", &mounting(BIND) as &dyn Fn(&mut ServiceSpec)),
+        ("anon", &plain),
+    ] {
+        let unwritten = || {
+            let mut bench = placed(2, 1, |spec| {
+                how(spec);
+                spec.update.order = UpdateOrder::StartFirst;
+            });
+            let old = bench.only();
+            bench.tells(&old, source, false);
+            bench.converge();
+            (bench, old)
+        };
+
+        let (mut bench, _) = unwritten();
+        bench.new_version();
+        assert_eq!(
+            bench.update().config.order,
+            UpdateOrder::StopFirst,
+            "{source}"
+        );
+
+        let (mut bench, old) = unwritten();
+        bench.set(1, Availability::Surge);
+        bench.settle();
+        assert_eq!(bench.only().desired, TaskState::Ready, "{source}");
+        bench.tells(&old, source, true);
+        bench.converge();
+        assert_eq!(bench.places(), [0], "{source}");
+    }
+}
+
+#[test]
+fn no_update_puts_a_new_volume_in_the_place_of_data() {
+    let named = mounting("source=other,target=/data");
+    for (source, how) in [
+        (
+            "rows",
+            &mounting("source=rows,target=/data") as &dyn Fn(&mut ServiceSpec),
+        ),
+        ("/srv/db", &mounting(BIND)),
+        ("anon", &plain),
+    ] {
+        let mut bench = placed(2, 1, how);
+        bench.converge();
+        if source == "anon" {
+            bench.tells(&bench.only(), source, true);
+        }
+        let refusal = bench.refusal(&named);
+        assert!(
+            refusal.contains(source) && refusal.contains("skep volume restore other"),
+            "{refusal}"
+        );
+
+        let disposable = |spec: &mut ServiceSpec| {
+            named(spec);
+            policy("empty")(spec);
+        };
+        assert_eq!(bench.refusal(disposable), "", "{source}");
+        bench.edit_node(1, |node| node.description.volumes.push("other".to_owned()));
+        assert_eq!(bench.refusal(&named), "", "{source}");
+    }
 }
 
 #[test]
@@ -207,6 +293,15 @@ fn data_that_has_had_one_writer_gets_no_second() {
     }
 
     let mut bench = placed(2, 1, mounting(BIND));
+    bench.converge();
+    let mut staging = builders::service_spec("staging_db", 1, builders::task_spec());
+    mounting(
+        "source=b,target=/d,volume-label=com.docker.stack.namespace=staging,volume-opt=o=bind,volume-opt=device=/srv/db/",
+    )(&mut staging);
+    staging.labels.insert(STACK_LABEL.into(), "staging".into());
+    assert!(check_new(&bench.state, &builders::service(7, staging)).is_err());
+
+    let mut bench = placed(2, 1, mounting(BIND));
     bench.tells(&bench.only(), "/srv/db", false);
     bench.converge();
     assert_eq!(bench.refusal(two), "");
@@ -220,6 +315,10 @@ fn readers_follow_their_writer_also_if_they_have_started_first() {
             "source=rows,target=/data,readonly",
         ),
         (BIND, "type=bind,source=/srv/db,target=/data,readonly"),
+        (
+            BIND,
+            "type=bind,source=/srv/db/uploads,target=/data,readonly",
+        ),
     ] {
         let mut bench = placed(3, 3, mounting(read));
         bench.converge();
@@ -238,6 +337,36 @@ fn readers_follow_their_writer_also_if_they_have_started_first() {
         .unwrap_err()
         .to_string();
     assert!(refusal.contains("written on node-1"), "{refusal}");
+}
+
+#[test]
+fn readers_serve_until_they_are_replaced_beside_their_writer() {
+    let read = "source=rows,target=/data,readonly";
+    // With a mount that it may write to, a reader stops before its replacement starts.
+    let log = "type=bind,source=/var/log,target=/log";
+    for (mounts, serving) in [(&[read][..], 3), (&[read, log], 2)] {
+        let mut bench = placed(3, 3, |spec| {
+            let mounts = mounts.iter().map(|mount| skep_proto::mount::mount(mount));
+            spec.task.container.mounts = mounts.collect::<Result<_, _>>().unwrap();
+        });
+        bench.converge();
+        let readers = bench.wanted();
+        bench.other(1, mounting("source=rows,target=/data"));
+        bench.settle();
+        let writer = bench
+            .state
+            .tasks()
+            .find(|task| task.service != readers[0].service);
+        let writer = writer.unwrap().clone();
+        bench.see(&writer, TaskState::Running);
+        bench.settle();
+
+        let serves =
+            |task: &&Arc<Task>| bench.state.task(task.id).unwrap().desired == TaskState::Running;
+        assert_eq!(readers.iter().filter(serves).count(), serving, "{mounts:?}");
+        bench.converge_all();
+        assert_eq!(bench.places(), bench.other_places().repeat(3), "{mounts:?}");
+    }
 }
 
 #[test]
@@ -260,6 +389,8 @@ fn the_writer_of_a_share_is_replaced_only_once_it_has_certainly_stopped() {
                 is_leased,
             },
         ));
+        let unfenced = fence::unfenced_share(&bench.state, NodeId::new(1));
+        assert_eq!(unfenced, (!is_leased).then_some("rows"));
         for node in bench.seen.nodes.values_mut().skip(1).take(witnesses) {
             node.is_steady = true;
         }

@@ -73,6 +73,7 @@ pub use record::ANONYMOUS;
 use record::{Record, VolumeDir, anonymous_name};
 use skep_fs::cleanup;
 pub use transfer::BackupSummary;
+pub(crate) use writes::files_open_for_writing;
 
 /// The volumes below one directory. Clones share the state.
 #[derive(Clone, Debug)]

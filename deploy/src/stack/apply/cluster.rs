@@ -17,6 +17,17 @@ use super::stored;
 use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
 
+/// Returns the anonymous volumes that the only replica of a service waits for; none if the token may not list them.
+pub(super) async fn anonymous_data(client: &Client, service: &str) -> Vec<String> {
+    let slot = format!("{service}.1");
+    let is_awaited =
+        |user: &wire::VolumeUser| user.name == slot && user.on_loss() == wire::VolumeLoss::Wait;
+    let listed = client.query(rpc::LIST_COPIES).await.unwrap_or_default();
+    let copies = listed.copies.into_iter();
+    let copies = copies.filter(|copy| copy.is_anonymous && copy.users.iter().any(is_awaited));
+    copies.map(|copy| copy.name).collect()
+}
+
 /// How an update is applied.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ApplyMode {

@@ -130,8 +130,11 @@ async fn build_plan(
     if stage == Stage::Before {
         ambiguity::check(desired, &present)?;
         if !prune {
-            for warning in renames::check(&plan)? {
-                session.observer.notice(&format!("Warning: {warning}"));
+            renames::check(&plan)?;
+        }
+        for (new, old) in Vec::from_iter(renames::candidates(&plan)) {
+            for volume in cluster::anonymous_data(session.client, old).await {
+                renames::check_anonymous(new, old, &volume)?;
             }
         }
         dry_run::check(session, desired, &plan, prune, images).await?;

@@ -119,6 +119,7 @@ fn copy(
         in_use: record.mounts_on(node).next().is_some(),
         node_down: state.is_down(node),
         fallback,
+        is_anonymous: record.anonymous.is_some(),
     }
 }
 

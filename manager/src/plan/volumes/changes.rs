@@ -1,12 +1,13 @@
 //! Checks a new spec of a service against the nodes that have its data. Pure.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use skep_proto::backup::is_bind;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, TaskSpec};
+use skep_proto::spec::{Mode, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
@@ -104,9 +105,64 @@ pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), S
         return Ok(());
     }
     super::plugins::check_update(state, old, new)?;
-    let found =
-        slots(state, new, u32::MAX).find_map(|slot| obstacle(state, new, slot, &old.spec.task));
+    let found = slots(state, new, u32::MAX).find_map(|slot| {
+        replaced_data(state, old, new, slot).or_else(|| obstacle(state, new, slot, &old.spec.task))
+    });
     found.map_or(Ok(()), Err)
+}
+
+/// Says that a slot would get a new, empty volume at the target where it has its data.
+fn replaced_data(state: &State, old: &Service, new: &Service, slot: Slot) -> Option<String> {
+    let before = Subject::of_slot(state, old, slot)?;
+    Subject::of_slot(state, new, slot).filter(|after| after.policy() == Policy::Wait)?;
+
+    for (name, _, binding) in before.own_bindings() {
+        let Some(node) = state.node(binding.node) else {
+            continue;
+        };
+        let source_in = |service, mount| slot_volumes::source_of(service, slot, node, mount);
+        let volume = before.volumes.iter().find(|volume| volume.name == *name)?;
+        let mut mounts = old.spec.task.container.mounts.iter();
+        let mount = mounts.find(|mount| source_in(old, mount).as_ref() == Some(name));
+        let target = volume
+            .anonymous
+            .as_ref()
+            .or(mount.map(|mount| &mount.target));
+        if !(volume.writable && volume.is_awaited()) {
+            continue;
+        }
+
+        // Nobody knows what is in a directory or on a share. A volume that exists is one that a user has prepared.
+        let mut mounts = new.spec.task.container.mounts.iter();
+        let replacement = mounts.find(|mount| {
+            target.is_some_and(|target| Path::new(target) == Path::new(&mount.target))
+                && matches!(&mount.source, MountSource::Volume(volume) if volume.is_local())
+        });
+        let is_new = |other: &String| {
+            state
+                .volume(other)
+                .is_none_or(|record| record.copies.is_empty())
+        };
+        if let Some(other) = replacement
+            .and_then(|mount| source_in(new, mount))
+            .filter(is_new)
+        {
+            let data = super::described(name);
+            let host = &node.description.hostname;
+            let copy = if is_bind(name) {
+                format!("tar -C {name} -c .")
+            } else {
+                format!("skep volume backup {name}")
+            };
+            return Some(format!(
+                "{} has its data in {data}, and would start on the new, empty volume {other}. To keep the data, scale the \
+                 service to 0, and run on {host}: {copy} | skep volume restore {other}. To start empty, run: skep volume \
+                 create {other}",
+                before.user
+            ));
+        }
+    }
+    None
 }
 
 /// Returns why a task with the spec of `service` could not follow one with the spec `old` on the node with its data.

@@ -1,5 +1,7 @@
 //! Sends the tasks that read another service's data to the node on which it is written. Pure.
 
+use std::path::Path;
+
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
@@ -10,7 +12,9 @@ use skep_proto::task::{Slot, Task};
 
 use super::placement::{Placement, Wait};
 use super::{Conflict, Subject, described};
-use crate::plan::filter;
+use crate::plan::draft::Draft;
+use crate::plan::stop::{self, Purpose};
+use crate::plan::{filter, orchestrate};
 use crate::state::State;
 
 /// Returns the source of a mount with the nodes of its writers, if the service expects their data there.
@@ -21,7 +25,18 @@ fn writers_of<'a>(
     service: &Service,
     mount: &'a Mount,
 ) -> Option<(&'a str, Vec<NodeId>)> {
-    let name = mount.data_source()?;
+    let source = mount.data_source()?;
+    // A directory is also written through one that it is in.
+    let mut names = Path::new(source).ancestors().filter_map(Path::to_str);
+    names.find_map(|name| writers_of_name(state, service, mount, name))
+}
+
+fn writers_of_name<'a>(
+    state: &State,
+    service: &Service,
+    mount: &Mount,
+    name: &'a str,
+) -> Option<(&'a str, Vec<NodeId>)> {
     let volume = state.volume(name)?;
     let has_single_writer = || {
         let mounted = volume
@@ -91,6 +106,28 @@ pub(super) fn place(state: &State, task: &Task) -> Option<Placement> {
         node: nodes().next().map(|node| node.id),
         until: None,
     }))
+}
+
+/// Stops the stray readers that cannot run beside their replacements, as a drain would. The others stop once those run.
+pub(in crate::plan) fn stop_strays(draft: &mut Draft<'_>) {
+    let strays = draft.state.strays();
+    let mut tasks = Vec::from_iter(
+        strays
+            .filter(|task| stop::stops_first(&draft.state, task))
+            .cloned(),
+    );
+    if tasks.is_empty() {
+        return;
+    }
+
+    let mut guard = draft.guard();
+    tasks.retain(|task| guard.grant(task, Purpose::Drain));
+    if let Some(at) = guard.next_change() {
+        draft.wake(at);
+    }
+    for task in tasks {
+        orchestrate::end(draft, task.id);
+    }
 }
 
 /// Refuses a replicated service that would newly read a named volume, and cannot run where that is written.

@@ -2,6 +2,7 @@
 //!
 //! The node has the last word, because only it knows what still runs.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use skep_proto::backup::is_bind;
@@ -43,7 +44,8 @@ fn is_written(state: &State, service: &Service, source: &str) -> bool {
     })
 }
 
-/// Returns data that keeps the updates of a service from starting the new task first.
+/// Returns data that keeps the updates of a service from starting the new task first. A single writer need not have written yet:
+/// Redis, for one, first does so when it stops.
 pub(in crate::plan) fn forbids_overlap(state: &State, service: &Service) -> Option<String> {
     let spec = &*service.spec;
     if spec.options().volume_writers == Some(VolumeWriters::Many) {
@@ -54,10 +56,9 @@ pub(in crate::plan) fn forbids_overlap(state: &State, service: &Service) -> Opti
     let is_own = |mount: &&Mount| {
         let is_local = !matches!(&mount.source, MountSource::Volume(volume) if !volume.is_local() && !volume.binds_directory());
         mount.data_source().is_some_and(|source| {
-            let has_one_writer = is_sole(service)
+            is_sole(service)
                 || spec.is_per_slot(source)
-                || spec.mode == Mode::Global && is_local;
-            has_one_writer && is_written(state, service, source)
+                || spec.mode == Mode::Global && is_local && is_written(state, service, source)
         })
     };
     let mut written = spec
@@ -73,9 +74,12 @@ pub(in crate::plan) fn forbids_overlap(state: &State, service: &Service) -> Opti
     let live = state
         .tasks_of(service.id)
         .take_while(|_| state.uses_anonymous_volumes(service));
-    let mut kept = live
-        .filter(|task| is_live(task))
-        .flat_map(|task| slot_volumes::owned_by_task(state, task));
+    let mut kept = live.filter(|task| is_live(task)).flat_map(|task| {
+        let mut volumes = slot_volumes::anonymous(state, service, &spec.task, task.slot);
+        volumes.retain(|volume| volume.exclusive);
+        volumes.extend(slot_volumes::owned_by_task(state, task));
+        volumes
+    });
     kept.find_map(|volume| Some(format!("the volume at {}", volume.anonymous?)))
 }
 
@@ -139,7 +143,9 @@ pub(super) fn check_added(
                 data: described(source),
             });
         }
-        if let Some(other) = other_stack(state, new, mount, source).filter(|_| !is_kept) {
+        let mut names = std::iter::once(source).chain(other_names(state, mount));
+        if !is_kept && let Some(other) = names.find_map(|name| other_stack(state, new, mount, name))
+        {
             return Err(Conflict::OtherStack {
                 service: spec.name.clone(),
                 mounted: source.to_owned(),
@@ -148,6 +154,27 @@ pub(super) fn check_added(
         }
     }
     Ok(())
+}
+
+/// Returns the directory of the node that a mount binds, by its path or through a volume.
+fn directory_of(mount: &Mount) -> Option<&Path> {
+    match &mount.source {
+        MountSource::Volume(volume) if volume.binds_directory() => {
+            volume.options.get("device").map(Path::new)
+        }
+        _ => mount.data_path().map(Path::new),
+    }
+}
+
+/// Returns the other sources under which services mount the directory of `mount`.
+fn other_names<'a>(state: &'a State, mount: &'a Mount) -> impl Iterator<Item = &'a str> {
+    let services = state
+        .services()
+        .take_while(|_| directory_of(mount).is_some());
+    let mounts = services.flat_map(|service| &service.spec.task.container.mounts);
+    let same = mounts.filter(|other| directory_of(other) == directory_of(mount));
+    same.filter_map(Mount::data_source)
+        .filter(|name| Some(*name) != mount.data_source())
 }
 
 /// Whether one slot of a service has written to a source, and no other. `old` is the service if it has that mount already.

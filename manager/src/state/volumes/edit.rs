@@ -14,6 +14,8 @@ pub(super) struct VolumeEdit<'a> {
     pub(super) events: Vec<VolumeEvent>,
     /// Tasks that are not on their current copy any more.
     pub(super) stop: Vec<TaskId>,
+    /// Tasks that read it on a node where nobody writes it.
+    pub(super) strays: Vec<TaskId>,
     /// The record is being created for tasks that exist already.
     pub(super) is_adoption: bool,
 }
@@ -61,7 +63,7 @@ impl VolumeEdit<'_> {
             && self.state.has(Feature::SlotData)
             && !self.is_adoption
         {
-            self.stop_stray_readers();
+            self.find_strays();
         }
         let Some(left) = left else { return };
         self.note_departure(user, left.node, new.node);

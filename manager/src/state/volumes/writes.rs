@@ -1,4 +1,4 @@
-//! Records what nodes say about the writes of their tasks, and has readers follow a writer. Pure.
+//! Records what nodes say about the writes of their tasks. Pure.
 
 use skep_proto::assignment::{MountData, TaskData};
 use skep_proto::backup::is_bind;
@@ -70,6 +70,7 @@ impl State {
             self.task_conditions.entry(id).or_default().is_leased = true;
         }
 
+        let had_data = self.has_own_data(&service, task.slot);
         let user = VolumeUser::new(&service.spec.name, task.slot);
         for reported in &data.mounts {
             if !self.volumes_of(id).contains(&reported.source) {
@@ -81,6 +82,30 @@ impl State {
             self.edit_volume(&reported.source, |edit| {
                 edit.note_write(&user, id, reported)
             });
+        }
+
+        let is_disposable = service.spec.options().on_volume_loss == Some(VolumeLoss::Empty);
+        if !had_data && !is_disposable && self.has_own_data(&service, task.slot) {
+            self.recall_successors(&user, &task);
+        }
+    }
+
+    /// Stops the tasks that were placed elsewhere before a slot's first write, and that wait for `task` to end.
+    fn recall_successors(&mut self, user: &VolumeUser, task: &Task) {
+        let slot = self.tasks_in(task.service, task.slot);
+        let waiting = slot.filter(|other| {
+            other.desired < TaskState::Running && other.node.is_some() && other.node != task.node
+        });
+        for other in Vec::from_iter(waiting.map(|other| other.id)) {
+            // It never starts, so its node is not where the data is about to be.
+            for name in self.volumes_of(other).to_vec() {
+                self.edit_volume(&name, |edit| {
+                    if let Some(mount) = edit.volume.mounts.get_mut(&(user.clone(), other)) {
+                        mount.is_unwritten = true;
+                    }
+                });
+            }
+            self.shut_down(other);
         }
     }
 
@@ -144,33 +169,6 @@ fn always_binds(name: &str, volume: Option<&Volume>, is_exclusive: bool) -> bool
     is_exclusive && !is_bind(name) && volume.is_none_or(|volume| volume.anonymous.is_none())
 }
 
-impl Volume {
-    /// Returns the nodes on which another service than `reader` writes to a local copy.
-    pub(crate) fn writer_nodes(&self, state: &State, reader: &str, is_path: bool) -> Vec<NodeId> {
-        // A bind mount is often writable without need, so only a write counts.
-        let mounted = self
-            .mounts
-            .iter()
-            .filter(|((_, task), _)| !is_path && super::is_wanted(state, *task));
-        let all = mounted
-            .map(|((user, _), mount)| (user, &mount.binding))
-            .chain(&self.users);
-        let writers = all.filter(|(user, binding)| {
-            binding.writable
-                && &*user.service != reader
-                && state.service_named(&user.service).is_some()
-        });
-
-        let mut nodes = Vec::from_iter(writers.map(|(_, binding)| binding.node));
-        nodes.sort();
-        nodes.dedup();
-        if self.copies.values().any(|copy| copy.shared) {
-            nodes.clear();
-        }
-        nodes
-    }
-}
-
 impl VolumeEdit<'_> {
     fn note_write(&mut self, user: &VolumeUser, task: TaskId, reported: &MountData) {
         let key = (user.clone(), task);
@@ -206,34 +204,5 @@ impl VolumeEdit<'_> {
             self.outdate(binding.node);
         }
         self.drop_if_unneeded(binding.node);
-    }
-
-    /// Stops the tasks that only read this data, and do so on a node where nobody writes it. Their successors go to the writer.
-    pub(super) fn stop_stray_readers(&mut self) {
-        let state = self.state;
-        for service in state.services() {
-            let mut mounts = service.spec.task.container.mounts.iter();
-            if !mounts.any(|mount| mount.read_only && mount.data_source() == Some(self.name)) {
-                continue;
-            }
-            let writers = self
-                .volume
-                .writer_nodes(state, &service.spec.name, is_bind(self.name));
-            if service.spec.mode.is_job() || !state.can_follow(service, &writers) {
-                continue;
-            }
-
-            let is_stray = |task: &&std::sync::Arc<Task>| {
-                task.desired <= TaskState::Running
-                    && task.node.is_some_and(|node| !writers.contains(&node))
-                    && !state.has_own_data(service, task.slot)
-            };
-            self.stop.extend(
-                state
-                    .tasks_of(service.id)
-                    .filter(is_stray)
-                    .map(|task| task.id),
-            );
-        }
     }
 }

@@ -2,12 +2,13 @@
 
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::{Step, abort, all, enter, expire, next};
+use super::{MoveRequest, Step, abort, all, enter, expire, next, prepare, start};
 use crate::decision::{
     Call, CallError, CallId, Decisions, ErrorKind, MoveStep, Observations, Output,
     entry_with_change,
 };
-use crate::state::{Change, State};
+use crate::plan::volumes;
+use crate::state::{Change, State, slot_volumes};
 
 /// Failures of a transfer, other than refusals, after which its move is aborted.
 const MAX_FAILURES: u32 = 6;
@@ -36,6 +37,47 @@ pub(in crate::volumes) fn decide(
             decisions.propose("volume moves", entry_with_change(change));
         }
     }
+
+    if let Some(change) = finish_drain(state, observed) {
+        decisions.propose("volume moves", entry_with_change(change));
+    }
+}
+
+/// Takes along an anonymous volume that was first written to when a drain stopped its task. The drain could not be refused for
+/// it, and its slot would wait for the drained node.
+fn finish_drain(state: &State, observed: &Observations) -> Option<Change> {
+    if all(state).iter().any(|record| record.phase.is_active()) {
+        return None;
+    }
+    let view = observed.leader_view();
+    for node in state.surging_nodes().filter_map(|id| state.node(id)) {
+        let waiting = state
+            .pending()
+            .filter(|task| volumes::waits_for(state, task));
+        for volume in waiting.flat_map(|task| slot_volumes::of_task(state, task, Some(node))) {
+            let is_here = state
+                .volume(&volume.name)
+                .is_some_and(|record| record.users_on(node.id).next().is_some());
+            // The record of a failed move stays for a minute, which paces the attempts.
+            let has_failed =
+                |record: &VolumeMove| record.phase == MovePhase::Failed && record.has(&volume.name);
+            if volume.anonymous.is_none() || !is_here || all(state).iter().any(has_failed) {
+                continue;
+            }
+            let request = MoveRequest {
+                // Those of users are random.
+                id: state.applied(),
+                name: &volume.name,
+                from: node,
+                to: None,
+                shared: &[],
+            };
+            if let Ok(record) = prepare(state, request, view.conditions()) {
+                return start(state, record);
+            }
+        }
+    }
+    None
 }
 
 /// Has the nodes carry out a step, and records its result. Returns the abort of a move that cannot succeed.

@@ -12,6 +12,8 @@ use crate::agent::step::{Mounts, Stage};
 
 /// A write through a memory mapping causes no event, and a full disk may have kept a volume from being recorded.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
+/// Rescans of a large tree take at most one part in this many of the time.
+const RESCAN_SHARE: u32 = 100;
 
 /// What a driver knows about the writes of its task.
 #[derive(Debug, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct Writes {
     examined: Option<Examined>,
     /// The last examination has failed.
     has_failed: bool,
+    /// How long it has taken.
+    duration: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,7 +40,8 @@ impl Writes {
         if !self.has_failed && self.mounts.iter().all(|mount| !mount.is_unwritten) {
             return std::future::pending().await;
         }
-        drop(tokio::time::timeout(RESCAN_INTERVAL, self.wake.notified()).await);
+        let interval = RESCAN_INTERVAL.max(self.duration.saturating_mul(RESCAN_SHARE));
+        drop(tokio::time::timeout(interval, self.wake.notified()).await);
         self.examined = None;
     }
 }
@@ -61,7 +66,9 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             return;
         }
 
+        let started = tokio::time::Instant::now();
         let found = Box::pin(self.tools.exec.mount_data(task, &self.writes.wake)).await;
+        self.writes.duration = started.elapsed();
         self.writes.has_failed = found.is_err();
         let mut mounts = match found {
             Ok(mounts) => mounts,

@@ -12,7 +12,9 @@ use super::mounts::{self, Owner, Planned};
 use super::targets::{self, Target};
 use super::{ContainerManager, files, off_runtime};
 use crate::containers::request::NAME;
-use crate::volumes::{AcquiredVolume, VolumeError, VolumeOrigin, VolumeRequest, Volumes};
+use crate::volumes::{
+    AcquiredVolume, VolumeError, VolumeOrigin, VolumeRequest, Volumes, files_open_for_writing,
+};
 use skep_image::{Source, StoredImage};
 use skep_runtime::runtime::Container;
 use tokio::sync::Notify;
@@ -113,11 +115,20 @@ impl<S: Source + 'static> ContainerManager<S> {
         }
 
         let (volumes, since, wake) = (self.volumes.clone(), container.created_ms(), wake.clone());
+        let mounts = spec.mounts.clone();
         off_runtime(move || {
+            let open = files_open_for_writing(&container.group().processes());
+            let is_open = |source: &str| {
+                let mut own = mounts
+                    .iter()
+                    .filter(|mount| mount.data_source() == Some(source));
+                own.any(|mount| open.iter().any(|file| file.starts_with(&mount.target)))
+            };
+
             let mut found = Vec::new();
             for (source, target) in sources {
                 let is_unwritten = if target.is_none() {
-                    volumes.is_unwritten(&source, since, &wake)
+                    !is_open(&source) && volumes.is_unwritten(&source, since, &wake)
                 } else {
                     let kept = volumes.keep_if_written(&source, since, &wake);
                     match kept.map_err(|error| ExecError::from_chain(&error))? {

@@ -145,10 +145,11 @@ async fn users_on(client: &Client, node: &str) -> Vec<(String, String, String, V
     let copies = known(client, "", node).await.copies.into_iter();
     let copies = copies.filter(|it| it.status() == CopyStatus::Current);
     let users = copies.flat_map(|copy| {
-        let users = copy
-            .users
-            .into_iter()
-            .filter(|it| it.on_loss() != VolumeLoss::Unspecified);
+        // The anonymous volumes that no slot waits for are the caches of replicas.
+        let users = copy.users.into_iter().filter(move |user| {
+            user.on_loss() == VolumeLoss::Wait
+                || user.on_loss() == VolumeLoss::Empty && !copy.is_anonymous
+        });
         users.map(move |it| {
             (
                 copy.name.clone(),
