@@ -124,10 +124,10 @@ fn check_worlds(seeds: &Seeds) {
         sum.tasks,
         sum.answered,
         sum.completed,
-        sum.canaries,
     ];
+    // Only about one world in five has a canary.
     assert!(
-        least.into_iter().all(|happened| happened > count / 10),
+        least.into_iter().all(|happened| happened > count / 10) && sum.canaries > count / 25,
         "nothing much happens in these worlds"
     );
     let missing = sum.faults.missing();
