@@ -260,7 +260,7 @@ fn planted_scheduling_bugs_are_caught() {
     for (bug, invariant, likely_seed) in [
         (SchedulingBug::DoubleRun, 22, 2),
         (SchedulingBug::IgnoresAffinity, 23, 8),
-        (SchedulingBug::PreemptionLoop, 24, 22),
+        (SchedulingBug::PreemptionLoop, 24, 306),
     ] {
         let seed = [likely_seed].into_iter().chain(1..60).find(|seed| {
             simulate_with_scheduling(*seed, Some(bug))

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use skep_harness::cluster::Cluster;
 
-use super::{passes, service, web, whole};
+use super::{REFUSED, passes, service, web, whole};
 use crate::SKEP;
 
 /// Returns the file with the state of the freezer of the task of `pinned`, in either version of cgroups.
@@ -57,13 +57,17 @@ fn a_pause_freezes_a_node_restarts_nothing_there_and_always_ends() {
     // The pause would outlast the test.
     for also_kills_guard in [false, true] {
         whole(&cluster, "node-1", 3);
-        cluster.until("the guards allow another drill", || {
-            let plan = "drill pause node-3 --for 500s --no-probe --plan";
-            cluster.skep_output("node-1", plan).code == 0
-        });
         std::thread::scope(|scope| {
             let drill = scope.spawn(|| {
-                cluster.skep_output("node-1", "drill pause node-3 --for 500s --no-probe")
+                // It is refused until the last drill's traces are gone, such as a task that still stops.
+                let mut code = REFUSED;
+                cluster.until("the drill is not refused", || {
+                    code = cluster
+                        .skep_output("node-1", "drill pause node-3 --for 500s --no-probe")
+                        .code;
+                    code != REFUSED
+                });
+                code
             });
             cluster.until("the task is frozen", || is_frozen() || drill.is_finished());
             assert!(!drill.is_finished(), "{:?}", drill.join());
@@ -79,7 +83,7 @@ fn a_pause_freezes_a_node_restarts_nothing_there_and_always_ends() {
             }
             cluster.start("node-3");
             cluster.until("it is thawed", || !is_frozen());
-            assert_eq!(drill.join().unwrap().code, 1);
+            assert_eq!(drill.join().unwrap(), 1);
         });
         cluster.until("the same task runs", || task() == before);
     }
