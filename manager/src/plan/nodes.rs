@@ -193,11 +193,19 @@ fn drain(draft: &mut Draft<'_>, node: &Node) {
     let mut tasks = live_on(draft, node.id);
     tasks.retain(|task| task.desired <= TaskState::Running);
     if node.spec.availability == Availability::Surge {
-        let mut guard = draft.guard();
-        tasks.retain(|task| guard.grant(task, Purpose::Drain));
-        if let Some(at) = guard.next_change() {
-            draft.wake(at);
-        }
+        return stop_guarded(draft, tasks);
+    }
+    for task in tasks {
+        orchestrate::end(draft, task.id);
+    }
+}
+
+/// Stops those of the tasks that the guard allows a drain to stop now.
+pub(super) fn stop_guarded(draft: &mut Draft<'_>, mut tasks: Vec<Arc<Task>>) {
+    let mut guard = draft.guard();
+    tasks.retain(|task| guard.grant(task, Purpose::Drain));
+    if let Some(at) = guard.next_change() {
+        draft.wake(at);
     }
     for task in tasks {
         orchestrate::end(draft, task.id);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use skep_client::{Client, rpc};
+use skep_client::{Client, Code, rpc};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
@@ -18,14 +18,17 @@ use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
 
 /// Returns the anonymous volumes that the only replica of a service waits for; none if the token may not list them.
-pub(super) async fn anonymous_data(client: &Client, service: &str) -> Vec<String> {
+pub(super) async fn anonymous_data(client: &Client, service: &str) -> anyhow::Result<Vec<String>> {
     let slot = format!("{service}.1");
     let is_awaited =
         |user: &wire::VolumeUser| user.name == slot && user.on_loss() == wire::VolumeLoss::Wait;
-    let listed = client.query(rpc::LIST_COPIES).await.unwrap_or_default();
+    let listed = match client.query(rpc::LIST_COPIES).await {
+        Err(error) if error.code == Code::PermissionDenied => return Ok(Vec::new()),
+        listed => listed.map_err(rejected)?,
+    };
     let copies = listed.copies.into_iter();
     let copies = copies.filter(|copy| copy.is_anonymous && copy.users.iter().any(is_awaited));
-    copies.map(|copy| copy.name).collect()
+    Ok(copies.map(|copy| copy.name).collect())
 }
 
 /// How an update is applied.

@@ -133,7 +133,7 @@ async fn build_plan(
             renames::check(&plan)?;
         }
         for (new, old) in Vec::from_iter(renames::candidates(&plan)) {
-            for volume in cluster::anonymous_data(session.client, old).await {
+            for volume in cluster::anonymous_data(session.client, old).await? {
                 renames::check_anonymous(new, old, &volume)?;
             }
         }

@@ -13,8 +13,7 @@ use skep_proto::task::{Slot, Task};
 use super::placement::{Placement, Wait};
 use super::{Conflict, Subject, described};
 use crate::plan::draft::Draft;
-use crate::plan::stop::{self, Purpose};
-use crate::plan::{filter, orchestrate};
+use crate::plan::{filter, nodes, stop};
 use crate::state::State;
 
 /// Returns the source of a mount with the nodes of its writers, if the service expects their data there.
@@ -111,22 +110,13 @@ pub(super) fn place(state: &State, task: &Task) -> Option<Placement> {
 /// Stops the stray readers that cannot run beside their replacements, as a drain would. The others stop once those run.
 pub(in crate::plan) fn stop_strays(draft: &mut Draft<'_>) {
     let strays = draft.state.strays();
-    let mut tasks = Vec::from_iter(
+    let tasks = Vec::from_iter(
         strays
             .filter(|task| stop::stops_first(&draft.state, task))
             .cloned(),
     );
-    if tasks.is_empty() {
-        return;
-    }
-
-    let mut guard = draft.guard();
-    tasks.retain(|task| guard.grant(task, Purpose::Drain));
-    if let Some(at) = guard.next_change() {
-        draft.wake(at);
-    }
-    for task in tasks {
-        orchestrate::end(draft, task.id);
+    if !tasks.is_empty() {
+        nodes::stop_guarded(draft, tasks);
     }
 }
 
