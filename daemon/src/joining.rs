@@ -85,6 +85,9 @@ where
             Err(IdentityFault::Refused(status)) if status.code() == Code::PermissionDenied => {
                 bail!("{}", status.message())
             }
+            Err(IdentityFault::Refused(status)) => {
+                errors.push(format!("{manager}: {}", status.message()))
+            }
             Err(error) => errors.push(format!("{manager}: {:#}", anyhow::Error::new(error))),
         }
     }

@@ -19,7 +19,7 @@ pub use compose::{Project, ProjectEnv, Request};
 pub use convert::{BuildContext, Preview, ServiceBuild, convert, load_builds, load_preview};
 
 pub use location::{ComposeError, SourceLocation};
-pub use plan::{ExistingObjects, ExistingService, FileStep, Plan, Step, plan};
+pub use plan::{Effect, ExistingObjects, ExistingService, FileStep, Plan, Step, plan};
 
 pub use desired::{
     Condition, Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,

@@ -1,10 +1,11 @@
 //! Gives the releases of each stack their turns, and decides their results. Pure.
 //!
-//! The client of a deploy changes the services while it holds a lease. Once it has finished or is gone, the leader judges
-//! the services, and rolls an atomic release back if one has failed. So the result does not depend on the client.
+//! The client of a deploy holds a lease while it builds, and then submits the new specs. The leader applies them, judges the
+//! services, and rolls an atomic release back if one has failed. So the result does not depend on the client.
 
 mod crashes;
 mod files;
+pub(crate) mod forward;
 pub(crate) mod history;
 pub(crate) mod migrations;
 mod removal;
@@ -12,31 +13,24 @@ pub(crate) mod requests;
 pub(crate) mod rollback;
 #[cfg(test)]
 mod tests;
+mod verdict;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::level::Feature;
-use skep_proto::rollout::{OutcomeState, Request, RequestKind};
-use skep_proto::service::Service;
-use skep_proto::spec::FailureAction;
+use skep_proto::rollout::Request;
 use skep_proto::time::ClusterTime;
 
+use self::verdict::{Failure, Verdict};
 use crate::decision::{Decisions, Observations};
-use crate::plan::{self, SessionState};
-use crate::routes;
-use crate::state::stacks::{Member, Phase, Release, StackRecord, Version};
+use crate::state::stacks::{Phase, Release, StackRecord, Version};
 use crate::state::{Change, Entry, LogEntry, Operation, State};
 
 /// A client that is silent for this long has lost its turn. It tries as long to find a leader.
 const LEASE: Duration = Duration::from_secs(15);
 /// The same while it has changed nothing and nobody waits. A client may be busy with the context of a build.
 const IDLE_LEASE: Duration = Duration::from_secs(600);
-/// How long the nodes get to tell a new leader what happened during the election.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
-
-/// Proxies report without a change of the state.
-const ROUTE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the next release waits for a rollout that has no client, if that is atomic or a rollback.
 const UNATTENDED_WAIT: Duration = Duration::from_secs(300);
 
@@ -51,15 +45,6 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
             decisions.propose("stacks", entry);
         }
     }
-}
-
-/// The result of a rollout so far.
-enum Verdict {
-    Pending,
-    Succeeded,
-    /// Only an optional dependency has failed, so the other services stay.
-    Incomplete(String),
-    Failed(String),
 }
 
 struct Pass<'a> {
@@ -89,11 +74,19 @@ impl Pass<'_> {
             // Not even a migration is waited for, since its service goes too.
             return Some(self.close(Release::clone(active), Phase::Superseded, Vec::new()));
         }
-        if let Some(entry) = self.note_crash(active) {
-            return Some(entry);
+        if active.submitted && active.phase != Phase::RollingBack && active.error.is_empty() {
+            if let Some(failure) = crashes::find(self.state, active) {
+                return Some(self.fail(active, failure));
+            }
+            if let Some(entry) = self.roll_forward(active) {
+                return Some(entry);
+            }
         }
         if active.phase == Phase::Applying {
-            return self.expire(active, next.is_some());
+            let ended = active.submitted.then(|| self.verify(active, false));
+            return ended
+                .flatten()
+                .or_else(|| self.expire(active, next.is_some()));
         }
 
         let must_finish = active.spec.atomic || active.phase == Phase::RollingBack;
@@ -143,6 +136,15 @@ impl Pass<'_> {
         }
         if release.spec.atomic && self.state.has(Feature::Releases) {
             release.files_before = files::revisions(self.state, &release.spec.stack);
+            for version in release.before.values_mut() {
+                let service = self.state.service(version.id);
+                version.is_failing = service.is_some_and(|service| {
+                    !matches!(
+                        self.judge_service(service, Request::NEWEST),
+                        Verdict::Succeeded
+                    )
+                });
+            }
         }
 
         let last = baseline.as_ref().or(earlier.last().copied());
@@ -177,43 +179,43 @@ impl Pass<'_> {
                 })
     }
 
-    /// Fails a release whose new task has crashed. A client that is still making changes keeps its turn until it has seen that.
-    fn note_crash(&self, release: &Release) -> Option<LogEntry> {
-        if release.phase == Phase::RollingBack || !release.error.is_empty() {
-            return None;
-        }
-        let error = crashes::find(self.state, release)?;
-        let phase = if release.submitted {
-            Phase::Verifying
-        } else {
-            release.phase
+    /// Records a failure at once: it may not last until the migrations have ended.
+    fn fail(&self, release: &Release, failure: Failure) -> LogEntry {
+        let failed = Release {
+            phase: Phase::Verifying,
+            error: failure.text,
+            failure: failure
+                .rollout
+                .filter(|_| self.state.has(Feature::Releases)),
+            ..release.clone()
         };
-        Some(entry(
-            Release {
-                phase,
-                error,
-                ..release.clone()
-            },
-            Vec::new(),
-        ))
+        entry(failed, Vec::new())
     }
 
     /// Takes a release over from a client that is gone.
     fn expire(&mut self, release: &Release, is_awaited: bool) -> Option<LogEntry> {
         let has_expired = self.is_silent(release, LEASE)
             && (is_awaited
+                || release.submitted
                 || history::has_changed(self.state, release)
                 || files::have_changed(self.state, release)
                 || self.is_silent(release, IDLE_LEASE));
-        has_expired.then(|| entry(requests::finished(self.state, release, ""), Vec::new()))
+        has_expired.then(|| entry(requests::unattended(self.state, release), Vec::new()))
     }
 
     fn verify(&mut self, release: &Release, gives_way: bool) -> Option<LogEntry> {
-        let verdict = self.judge(release);
+        let verdict = match self.judge(release) {
+            Verdict::Failed(failure) if release.error.is_empty() => {
+                return Some(self.fail(release, failure));
+            }
+            verdict => verdict,
+        };
         let is_failed = matches!(verdict, Verdict::Failed(_) | Verdict::Incomplete(_));
         let has_changed = history::has_changed(self.state, release)
             || is_failed && files::have_changed(self.state, release);
-        let may_be_recorded = release.spec.prune || history::follows_failure(self.state, release);
+        let may_be_recorded = release.spec.prune
+            || release.applied < release.staged
+            || history::follows_failure(self.state, release);
         if (is_failed || !may_be_recorded) && !has_changed {
             return Some(self.close(release.clone(), Phase::Unchanged, Vec::new()));
         }
@@ -223,29 +225,20 @@ impl Pass<'_> {
 
         // No migration outlives its release, and no rollback restarts the database beneath one.
         let withdrawals = self.end_migrations(release)?;
-        let mut release = release.clone();
+        let release = release.clone();
         if !withdrawals.is_empty() {
-            if let Verdict::Failed(error) = verdict {
-                release.error = error;
-            }
             return Some(entry(release, withdrawals));
         }
 
         Some(match verdict {
             Verdict::Pending => self.close(release, Phase::Superseded, Vec::new()),
             Verdict::Succeeded => self.succeed(release),
-            Verdict::Failed(error) if release.spec.atomic && !self.is_left_to_user(&release) => {
+            Verdict::Failed(_) if release.spec.atomic && !self.is_left_to_user(&release) => {
                 let phase = Phase::RollingBack;
-                entry(
-                    Release {
-                        phase,
-                        error,
-                        ..release
-                    },
-                    Vec::new(),
-                )
+                entry(Release { phase, ..release }, Vec::new())
             }
-            Verdict::Failed(error) | Verdict::Incomplete(error) => {
+            Verdict::Failed(_) => self.close(release, Phase::Failed, Vec::new()),
+            Verdict::Incomplete(error) => {
                 self.close(Release { error, ..release }, Phase::Failed, Vec::new())
             }
         })
@@ -270,181 +263,14 @@ impl Pass<'_> {
         self.close(release, Phase::Succeeded, removals)
     }
 
-    /// Whether the release has failed in an update that its user has paused, or has told to pause or to continue.
-    fn is_left_to_user(&mut self, release: &Release) -> bool {
-        let state = self.state;
-        let mut members = release
-            .spec
-            .members
-            .iter()
-            .filter(|member| !member.is_migration && !member.is_optional);
-        members.any(|member| {
-            let service = history::service(state, release, &member.name);
-            let Some((service, before)) = service.zip(release.before.get(&member.name)) else {
-                return false;
-            };
-            let own = service
-                .update
-                .as_ref()
-                .filter(|update| update.to > before.revision && !update.state.rolls_back());
-
-            own.is_some_and(|update| match update.config.failure_action {
-                FailureAction::Auto | FailureAction::Rollback => {
-                    update.state.paused() && update.failed.is_empty()
-                }
-                FailureAction::Pause | FailureAction::Continue => {
-                    match self.judge_service(service, Request::NEWEST) {
-                        Verdict::Succeeded => false,
-                        Verdict::Pending => !update.failed.is_empty(),
-                        Verdict::Failed(_) | Verdict::Incomplete(_) => true,
-                    }
-                }
-            })
-        })
-    }
-
-    fn judge(&mut self, release: &Release) -> Verdict {
-        if !release.error.is_empty() {
-            return Verdict::Failed(release.error.clone());
-        }
-
-        let mut is_pending = false;
-        let mut verdict = Verdict::Succeeded;
-        for member in &release.spec.members {
-            match self.judge_member(release, member) {
-                Verdict::Succeeded => {}
-                Verdict::Pending => is_pending = true,
-                Verdict::Failed(_) if member.is_optional && member.is_migration => {}
-                Verdict::Failed(error) if member.is_optional => {
-                    verdict = Verdict::Incomplete(error)
-                }
-                failed => return failed,
-            }
-        }
-        if is_pending {
-            Verdict::Pending
-        } else {
-            verdict
-        }
-    }
-
-    fn judge_member(&mut self, release: &Release, member: &Member) -> Verdict {
-        let name = &member.name;
-        let requested = release.services.get(name);
-        let Some((version, service)) = requested.zip(history::service(self.state, release, name))
-        else {
-            return Verdict::Failed(format!("{name}: the service was removed"));
-        };
-        let kind = match release.before.get(name) {
-            Some(before) if before.revision == version.revision => RequestKind::Repeat,
-            _ => RequestKind::Change,
-        };
-
-        let verdict = match self.judge_service(service, Request::new(version.revision, kind)) {
-            Verdict::Succeeded if release.spec.atomic && !self.is_informed(service) => {
-                Verdict::Pending
-            }
-            Verdict::Succeeded if release.spec.atomic && kind == RequestKind::Change => {
-                self.judge_routes(service)
-            }
-            verdict => verdict,
-        };
-        match verdict {
-            Verdict::Pending if release.spec.deadline.is_some_and(|at| self.has_come(at)) => {
-                Verdict::Failed(format!("{name}: it was not ready within --timeout"))
-            }
-            verdict => verdict,
-        }
-    }
-
-    fn judge_routes(&mut self, service: &Service) -> Verdict {
-        let observed = self.observed;
-        match routes::readiness(
-            self.state,
-            service,
-            &observed.proxies,
-            (observed.now, observed.wall),
-        ) {
-            None => Verdict::Succeeded,
-            Some(outcome) if outcome.state.is_final() => {
-                Verdict::Failed(format!("{}: {}", service.spec.name, outcome.reason))
-            }
-            Some(_) => {
-                self.decisions.wake(observed.now.after(ROUTE_POLL_INTERVAL));
-                Verdict::Pending
-            }
-        }
-    }
-
-    /// Whether this leader would know of a crash. The monitor time also passes while a node cannot report.
-    fn is_informed(&mut self, service: &Service) -> bool {
-        let (state, liveness) = (self.state, &self.observed.liveness);
-        let is_away = |id| {
-            let session = liveness.nodes.get(&id).map(|node| node.session);
-            !state.is_down(id)
-                && matches!(
-                    session,
-                    None | Some(SessionState::Away | SessionState::Opening)
-                )
-        };
-        let running = state
-            .tasks_of(service.id)
-            .filter(|task| !task.status.state.ended());
-        self.has_come(liveness.leading_since.after(REPORT_WAIT))
-            && !running.filter_map(|task| task.node).any(is_away)
-    }
-
-    fn judge_service(&mut self, service: &Service, mut request: Request) -> Verdict {
-        // Scaling a service meanwhile does not fail the release.
-        let requested = request.revision.and_then(|number| service.kept(number));
-        if requested.is_some_and(|old| {
-            old.spec.mode != service.spec.mode && old.spec.same_tasks(&service.spec)
-        }) {
-            request = Request::new(service.revision, RequestKind::Repeat);
-        }
-
-        let (outcome, wake_at) = plan::confirmed_outcome(
-            self.state,
-            service,
-            request,
-            self.observed.now,
-            &self.observed.heard,
-        );
-        if let Some(at) = wake_at {
-            self.decisions.wake(at);
-        }
-        let name = &service.spec.name;
-        match outcome.state {
-            OutcomeState::Succeeded | OutcomeState::Canary => Verdict::Succeeded,
-            OutcomeState::Superseded => {
-                Verdict::Failed(format!("{name}: superseded {}", outcome.reason))
-            }
-            state if state.is_final() => Verdict::Failed(format!("{name}: {}", outcome.reason)),
-            _ => Verdict::Pending,
-        }
-    }
-
-    /// Returns the changes that remove services, each with its pre-update job.
+    /// Returns the changes that remove services, each with its jobs.
     fn remove(&self, release: &mut Release, names: Vec<String>) -> Vec<Change> {
         let mut changes = Vec::new();
         for name in names {
             let Some(service) = history::service(self.state, release, &name) else {
                 continue;
             };
-            let job = service
-                .update
-                .as_ref()
-                .and_then(|update| self.state.service(update.before?.job));
-            for service in job
-                .into_iter()
-                .chain([service])
-                .filter(|service| service.removed.is_none())
-            {
-                changes.push(Change::PutService(Arc::new(Service {
-                    removed: Some(self.observed.now),
-                    ..Service::clone(service)
-                })));
-            }
+            changes.extend(crate::jobs::removal(self.state, service, self.observed.now));
             release.removed.push(name);
         }
         changes

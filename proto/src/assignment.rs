@@ -87,6 +87,10 @@ pub struct SlotData {
     pub needs_lease: bool,
     /// The other nodes. They prolong that lease while at least half of all nodes have no leader.
     pub witnesses: Vec<SocketAddr>,
+    /// It is the only writer of data that its slot has written.
+    pub is_only_writer: bool,
+    /// Its stack brings it to directories that its slot has not had before. None may belong to an only writer of another stack.
+    pub is_new_writer: bool,
 }
 
 /// What a task has done to its mounts.

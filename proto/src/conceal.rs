@@ -66,8 +66,9 @@ pub fn label<'a>(name: &str, value: &'a str) -> Cow<'a, str> {
         return own_label(name, value);
     }
     let name = name.to_ascii_lowercase();
-    let has_login = value.contains("://") && value.contains('@');
-    let is_sensitive = has_login || SENSITIVE_WORDS.iter().any(|word| name.contains(word));
+    // The login, the path or the query of a URL may be the secret.
+    let is_sensitive =
+        value.contains("://") || SENSITIVE_WORDS.iter().any(|word| name.contains(word));
     if is_sensitive { HIDDEN } else { value }.into()
 }
 
@@ -147,6 +148,12 @@ mod tests {
             ("skep.route", route, shown_route, shown_route),
             ("skep.route", "https://me:sesame@a.test", HIDDEN, HIDDEN),
             (users, "ann:hash", HIDDEN, "ann:hash"),
+            (
+                "ping",
+                "https://a.test/sesame",
+                HIDDEN,
+                "https://a.test/sesame",
+            ),
             ("db", "pg://me:sesame@db", HIDDEN, "pg://me:sesame@db"),
         ] {
             assert_eq!(label(name, value), for_people);

@@ -25,7 +25,7 @@ pub struct Value {
     pub warning: Option<&'static str>,
 }
 
-/// A line that is not in Compose's syntax. The message may quote it.
+/// A line that is not in Compose's syntax.
 #[derive(Debug, thiserror::Error)]
 #[error("{fault}")]
 pub struct SyntaxError {
@@ -36,10 +36,19 @@ pub struct SyntaxError {
 
 #[derive(Debug, thiserror::Error)]
 enum Fault {
-    #[error("\"{0}\" is not a valid variable name; write NAME=VALUE")]
+    #[error("{0}")]
     Name(String),
     #[error("a value begins with {0} and never ends")]
     OpenQuote(char),
+}
+
+/// Says what is wrong with the name of a variable. It does not quote the name, which may be a password or a line of a key.
+pub fn invalid_name(name: &str) -> String {
+    let is_usual = |letter: &char| letter.is_alphanumeric() || "_.-".contains(*letter);
+    match name.chars().find(|letter| !is_usual(letter)) {
+        Some(letter) => format!("a variable name cannot contain \"{letter}\"; write NAME=VALUE"),
+        None => "the line has no valid variable name; write NAME=VALUE".to_owned(),
+    }
 }
 
 /// Reads a file in Docker's syntax. The caller checks the names.
@@ -106,7 +115,7 @@ impl<'t> Parser<'t> {
             .filter(|rest| rest.starts_with([' ', '\t']));
         let (name, rest) = split(exported.map_or(text, str::trim_start));
         if !good_name(name) {
-            return Err(Fault::Name(name.to_owned()));
+            return Err(Fault::Name(invalid_name(name)));
         }
 
         let line = self.line;

@@ -165,7 +165,8 @@ impl<'a> Options<'a> {
         example: &str,
         read: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let invalid = |value| {
+        let invalid = |value: &str| {
+            let value = crate::conceal::label(name, value);
             format!(
                 "invalid value \"{value}\" for the log option {name}; example: {name}={example}"
             )

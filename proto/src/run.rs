@@ -3,9 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::ids::ServiceId;
-use crate::spec::ServiceSpec;
-
 /// The label of a run's job that holds the ID of its service.
 pub const SERVICE_LABEL: &str = "skep.run-of";
 /// The label of a container that starts when its client has attached, and ends with that client.
@@ -19,13 +16,6 @@ pub const CLIENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many messages a client may send that the node has not acknowledged. A program that reads no input then does not
 /// block the heartbeats.
 pub const INPUT_WINDOW: usize = 64;
-
-/// Returns the service that `job` is a run of.
-pub fn service_of(job: &ServiceSpec) -> Option<ServiceId> {
-    job.mode
-        .is_job()
-        .then(|| job.labels.get(SERVICE_LABEL)?.parse().ok())?
-}
 
 /// The client that a container belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

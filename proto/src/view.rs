@@ -136,6 +136,9 @@ pub struct ServiceView {
     pub vip: Option<Ipv4Addr>,
     /// The stack that it belongs to; empty for none. Its tasks find the names of that stack first.
     pub stack: String,
+    /// Names that never lead the tasks of that stack to another stack, even while its own service is absent. Only one
+    /// service of a stack has them.
+    pub reserved_names: Vec<String>,
 }
 
 /// A published port.

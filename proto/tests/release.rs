@@ -42,11 +42,16 @@ fn compile(directory: &Path) -> DescriptorPool {
     compiler.descriptor_pool()
 }
 
-/// A line for each field, enum value and RPC, with all that a client depends on.
-fn interface(pool: &DescriptorPool) -> BTreeSet<String> {
+/// A line for each field, enum value and RPC, with all that a client depends on. Fields that `newest` reserves are left out.
+fn interface(pool: &DescriptorPool, newest: &DescriptorPool) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for message in pool.all_messages() {
-        lines.extend(message.fields().map(|it| {
+        let later = newest.get_message_by_name(message.full_name());
+        let reserved = Vec::from_iter(later.iter().flat_map(|later| later.reserved_ranges()));
+        let fields = message
+            .fields()
+            .filter(|field| !reserved.iter().any(|range| range.contains(&field.number())));
+        lines.extend(fields.map(|it| {
             let kind = match it.kind() {
                 Kind::Message(message) => message.full_name().to_owned(),
                 Kind::Enum(values) => values.full_name().to_owned(),
@@ -142,8 +147,9 @@ fn ungated(directory: &Path) -> Vec<String> {
 
 #[test]
 fn every_released_field_and_rpc_still_exists() {
-    let new = interface(&compile(&here("schema")));
-    let old = interface(&compile(&here(RELEASED)));
+    let schema = compile(&here("schema"));
+    let new = interface(&schema, &schema);
+    let old = interface(&compile(&here(RELEASED)), &schema);
     assert!(old.len() > 1000, "{}", old.len());
     assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
 }

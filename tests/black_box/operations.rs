@@ -7,9 +7,11 @@ use skep_harness::cluster::{Cluster, pause};
 use skep_harness::packages;
 use skep_lab::DaemonStatus;
 
-use crate::site::{BYSTANDER, MANAGER, Site, VICTIM};
+use crate::site::{BYSTANDER, HOST, MANAGER, Site, VICTIM};
 use crate::timeline::{Command, Goal, Recorder};
 
+/// A setting that is newer than the version to which a rollback returns.
+const ALLOW_LIST: &str = "allow=10.9.0.0/16";
 const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// Starts the daemon under a stand-in for systemd, so that SIGTERM means a shutdown of the machine.
@@ -114,7 +116,10 @@ impl Operation {
                     site.skep(&site.release("1", "1")).code == 0
                 });
             }
-            Self::Rollback => site.require("service update --env-add VERSION=2 web"),
+            Self::Rollback => {
+                site.require("service update --env-add VERSION=2 web");
+                site.require(&format!("service update --route http://{HOST},port=80 --route http://staff.test,port=80,{ALLOW_LIST} web"));
+            }
             Self::Backup | Self::Dump => {
                 if self == Self::Dump {
                     site.require(&format!(
@@ -197,6 +202,10 @@ impl Operation {
     /// Gives the cluster its nodes back.
     pub fn undo(self, site: &Site) {
         match self {
+            Self::Rollback => assert!(
+                site.skep("service inspect web").out.contains(ALLOW_LIST),
+                "invariant 42: the allow list is gone"
+            ),
             Self::Drain => site.require(&format!("node update --availability active {VICTIM}")),
             Self::Shutdown => site.cluster.start(BYSTANDER),
             _ => {}

@@ -7,4 +7,5 @@ pub mod moves;
 pub mod ownership;
 pub mod plugins;
 pub mod shared_disk;
+mod stack_data;
 pub mod writers;

@@ -417,7 +417,7 @@ const MANAGER_LAYERS: [&[&str]; 16] = [
     &["record"],
     &["plan", "raft"],
     &["decision", "problems", "raft_store"],
-    &["admit", "recovery", "rpc"],
+    &["admit", "jobs", "recovery", "rpc"],
     &["access", "ca"],
     &["streams"],
     &[
@@ -428,7 +428,6 @@ const MANAGER_LAYERS: [&[&str]; 16] = [
         "maintenance",
         "notify",
         "routes",
-        "runs",
         "scaling",
         "volumes",
     ],

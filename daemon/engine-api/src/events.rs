@@ -168,8 +168,8 @@ struct Subscription {
 
 impl Subscription {
     async fn send(&self, mut message: Message) {
+        skep_proto::conceal::own_labels(&mut message.attributes);
         if self.access == Access::Discovery {
-            skep_proto::conceal::own_labels(&mut message.attributes);
             match (message.kind.as_str(), message.action.as_str()) {
                 ("container", "commit") => drop(message.attributes.remove("comment")),
                 ("container", action) if action.starts_with("exec_") => {

@@ -140,8 +140,13 @@ impl Drop for Claim {
 
 /// Adds the event of an instance that names its command.
 async fn announce(backend: &Backend, action: &str, id: &str, start: &wire::ExecStart) {
-    if let [program, args @ ..] = &start.args[..] {
-        let action = format!("{action}: {program} {}", args.join(" "));
+    // Docker adds the arguments, which may be passwords. A whole shell line may have been given as the program.
+    if let Some(program) = start
+        .args
+        .first()
+        .and_then(|line| line.split([' ', '\t', '\n', '=']).next())
+    {
+        let action = format!("{action}: {program}");
         events::record(
             backend,
             &start.reference,

@@ -64,6 +64,9 @@ impl ImageResolver for Resolver {
                 RegistryError::Busy { status: 429, .. } => {
                     Unresolved::RateLimited(error.to_string())
                 }
+                RegistryError::Unreachable { .. } if is_unavailable(&reference, auth, &error) => {
+                    Unresolved::Silent(error.to_string())
+                }
                 _ if is_unavailable(&reference, auth, &error) => {
                     Unresolved::Nowhere(error.to_string())
                 }

@@ -2,24 +2,22 @@
 
 mod call;
 mod cluster;
+mod compare;
 mod deploy;
-mod digests;
-mod dry_run;
-mod migrations;
 mod options;
-mod order;
 mod origin;
 mod remove;
 mod rollback;
-mod scoped;
 mod session;
 mod stored;
+mod submission;
 mod turn;
 mod wait;
 
 pub use call::result_of_failure;
 pub use cluster::services;
-pub use deploy::{compare, deploy, image_changes};
+pub use compare::compare;
+pub use deploy::deploy;
 pub use options::{DeployOptions, ReleaseOptions};
 pub use origin::{ImageOptions, LoginLookup, ResolveImage};
 pub use remove::remove;

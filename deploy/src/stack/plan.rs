@@ -9,14 +9,14 @@ use std::sync::Arc;
 
 use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
+use skep_proto::image::ImageRef;
 use skep_proto::network::{Network, NetworkSpec, Predefined};
-use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, ServiceSpec};
+use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, Platform, ServiceSpec};
 use skep_proto::time::WallTime;
 
 use super::blanks;
 use super::desired::{
-    Condition, Dependency, DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE,
-    route_secrets,
+    DesiredFile, DesiredNetwork, DesiredService, DesiredStack, NAMESPACE, route_secrets,
 };
 use super::location::ComposeError;
 
@@ -99,8 +99,6 @@ pub struct ExistingService {
     pub spec: Arc<ServiceSpec>,
     /// Its tasks have not converged yet, or its update is waiting for a user's decision.
     pub unsettled: bool,
-    /// It has a canary that is neither promoted nor aborted.
-    pub canary: bool,
 }
 
 /// The changes to make, in this order.
@@ -120,8 +118,6 @@ pub struct Plan {
     known_files: BTreeMap<(FileKind, String), FileId>,
     /// The services that run once, by name.
     pub(super) migrations: BTreeSet<String>,
-    /// Those of them that run again, although their tasks would not change.
-    reruns: BTreeSet<String>,
 }
 
 /// The planned change to a secret or config.
@@ -135,6 +131,8 @@ pub struct FileStep {
     pub present: bool,
     /// Whether it is up to date. Only managers know a secret's content, so the caller asks them and sets this.
     pub same: bool,
+    /// The names of the services that use it, if it is rotated.
+    pub users: Vec<String>,
 }
 
 /// The planned change to a service.
@@ -144,8 +142,23 @@ pub struct Step {
     pub wanted: DesiredService,
     /// The existing service, if any.
     pub present: Option<ExistingService>,
-    /// Whether it is up to date.
+    /// Whether it matches its files.
     pub same: bool,
+    /// What the leader would change. Only the leader knows images, contents and past runs, so the caller asks it and sets this.
+    pub effect: Option<Effect>,
+}
+
+/// How a deploy changes a service.
+#[derive(Clone, Debug)]
+pub struct Effect {
+    /// Its resolved image.
+    pub image: ImageRef,
+    /// The platforms of that image.
+    pub platforms: Vec<Platform>,
+    /// It only gets new contents of secrets and configs.
+    pub is_only_rotated: bool,
+    /// It is a migration that runs although its tasks would not change.
+    pub runs_again: bool,
 }
 
 /// Returns the changes that take the cluster from `present` to `desired`.
@@ -168,7 +181,6 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             .into(),
         known_files: BTreeMap::new(),
         migrations: desired.migrations(),
-        reruns: BTreeSet::new(),
     };
     for network in &desired.networks {
         match by_name.get(network.spec.name.as_str()) {
@@ -212,6 +224,7 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             wanted: service.clone(),
             present: there.cloned(),
             same,
+            effect: None,
         });
     }
     plan.services = handover::ordered(plan.services);
@@ -220,45 +233,10 @@ pub fn plan(desired: &DesiredStack, present: &ExistingObjects) -> Result<Plan, C
             && !named.contains(there.spec.name.as_str())
     });
     plan.left_over = ours.cloned().collect();
-    plan.rerun_awaited(&BTreeSet::new());
     Ok(plan)
 }
 
 impl Plan {
-    /// Returns the existing services whose spec changes.
-    pub fn changing(&self) -> Vec<ServiceId> {
-        let steps = self.services.iter().filter(|step| !step.same);
-        let there = steps.filter_map(|step| step.present.as_ref());
-        there.map(|there| there.id).collect()
-    }
-
-    /// Returns the services that a rotation need not check, because their own update does: those
-    /// whose spec changes, and those with dependencies. An unchanged service with a canary is excluded, so that the new
-    /// content is rejected before any service has it.
-    pub fn in_turn(&self) -> Vec<ServiceId> {
-        let waits = |step: &Step| {
-            let there = step.present.as_ref()?;
-            let is_migration = self.migrations.contains(&there.spec.name);
-            let depends = (is_migration || !step.wanted.after.is_empty()) && !there.canary;
-            (!step.same || depends).then_some(there.id)
-        };
-        self.services.iter().filter_map(waits).collect()
-    }
-
-    /// Returns a service's direct and transitive dependencies, the most distant first.
-    pub fn needed_by(&self, service: &str) -> Vec<&Dependency> {
-        let mut needed: Vec<&Dependency> = Vec::new();
-        for wanted in self.services.iter().rev().map(|step| &step.wanted) {
-            let name = &wanted.spec.name;
-            if name == service || needed.iter().any(|dependency| dependency.service == *name) {
-                needed.retain(|dependency| !wanted.after.contains(dependency));
-                needed.extend(&wanted.after);
-            }
-        }
-        needed.reverse();
-        needed
-    }
-
     /// Records the id of a newly created network.
     pub fn record_network(&mut self, name: &str, id: NetworkId) {
         self.known.insert(name.to_owned(), id);
@@ -329,6 +307,7 @@ impl Plan {
                     wanted: file.clone(),
                     present: there.is_some(),
                     same: false,
+                    users: Vec::new(),
                 });
                 Ok(())
             }
@@ -425,53 +404,10 @@ impl Plan {
         if !self.migrations.contains(&spec.name) {
             return spec;
         }
-        let mut once = spec.to_run_once();
-        if self.reruns.contains(&spec.name) {
-            once.task.force = once.task.force.wrapping_add(1);
-        } else if old.is_some_and(|old| !old.runs_once() && old.same_tasks(&spec)) {
+        if old.is_some_and(|old| !old.runs_once() && old.same_tasks(&spec)) {
             return spec;
         }
-        once
-    }
-
-    /// Plans another run of a migration, unless it gets new tasks anyway.
-    pub(super) fn rerun(&mut self, name: &str) {
-        let keeps_tasks = |step: &Step| {
-            let present = step
-                .present
-                .as_ref()
-                .filter(|_| step.wanted.spec.name == name);
-            present.is_some_and(|there| {
-                self.bind(&step.wanted, Some(there))
-                    .is_some_and(|spec| spec.same_tasks(&there.spec))
-            })
-        };
-        if let Some(index) = self.services.iter().position(keeps_tasks)
-            && self.migrations.contains(name)
-        {
-            self.services[index].same = false;
-            self.reruns.insert(name.to_owned());
-        }
-    }
-
-    /// Plans a run of each migration that a changing service waits for. Those in `refreshed` match their files, but get
-    /// another image or content.
-    pub(super) fn rerun_awaited(&mut self, refreshed: &BTreeSet<String>) {
-        // From the last service on, because a migration may wait for another.
-        for index in (0..self.services.len()).rev() {
-            let step = &self.services[index];
-            if step.same && !refreshed.contains(&step.wanted.spec.name) {
-                continue;
-            }
-            let awaited = step
-                .wanted
-                .after
-                .iter()
-                .filter(|needed| needed.condition == Condition::Completed);
-            for name in Vec::from_iter(awaited.map(|needed| needed.service.clone())) {
-                self.rerun(&name);
-            }
-        }
+        spec.to_run_once()
     }
 
     /// Describes one object that the plan creates, such as `service "web"`, or returns `None` if it only updates
@@ -490,7 +426,10 @@ impl Plan {
     pub fn is_empty(&self) -> bool {
         self.networks.is_empty()
             && self.files.iter().all(|step| step.same)
-            && self.services.iter().all(|step| step.same)
+            && self
+                .services
+                .iter()
+                .all(|step| step.same && step.effect.is_none())
     }
 }
 

@@ -51,7 +51,6 @@ fn deployed(text: &str) -> ExistingObjects {
             revision: 1,
             spec: Arc::new(spec),
             unsettled: false,
-            canary: false,
         });
     }
     present
@@ -270,7 +269,6 @@ fn secrets_and_configs_are_created_first_and_services_keep_their_revision() {
         revision: 1,
         spec: Arc::new(spec.clone()),
         unsettled: false,
-        canary: false,
     };
     assert_eq!(plan.bind(&wanted, Some(&there)), Some(spec));
 }
@@ -330,7 +328,6 @@ fn a_services_only_client_compares_services_and_creates_nothing() {
         revision: 1,
         spec: Arc::new(spec),
         unsettled: false,
-        canary: false,
     };
     let blind = ExistingObjects::of_services("shop", vec![there.clone()], Vec::new());
     let plan = planned(FILED, &blind);
@@ -345,24 +342,6 @@ fn a_services_only_client_compares_services_and_creates_nothing() {
         "{c: {content: two}, d: {content: x}}",
     );
     assert!(planned(&without, &blind).files.iter().any(|it| !it.present));
-}
-
-#[test]
-fn a_service_waits_for_indirect_dependencies_and_a_canary_does_not() {
-    let files = "services:
-  web: {image: x, depends_on: [api]}
-  api: {image: x, depends_on: [db]}
-  db: {image: x}
-";
-    let mut present = deployed(files);
-    let plan = planned(files, &present);
-    let needed =
-        |name| -> Vec<&str> { plan.needed_by(name).iter().map(|it| &*it.service).collect() };
-    assert_eq!(needed("shop_web"), ["shop_db", "shop_api"]);
-    assert_eq!(needed("shop_api"), ["shop_db"]);
-    assert_eq!(plan.in_turn(), [2, 3].map(ServiceId::new));
-    present.services[2].canary = true;
-    assert_eq!(planned(files, &present).in_turn(), [ServiceId::new(2)]);
 }
 
 #[test]

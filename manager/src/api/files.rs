@@ -20,17 +20,18 @@ use skep_proto::template::TemplateError;
 use skep_proto::validate;
 use tonic::{Code, Status};
 
-pub(super) use self::changes::{rolling_renewal, users};
+pub(super) use self::changes::users;
 pub(super) use self::variables::check_variables;
 use super::rollout::RunMode;
-use super::{Control, pre_update, routes};
+use super::{Control, routes};
 use crate::access::Access;
-use crate::actor;
 use crate::plan::{Author, revised};
 use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::stacks::rollback;
+use crate::state::owners::Owner;
 use crate::state::{Answer, Change, Entry, State, pins, uses};
+use crate::{actor, jobs};
 
 /// Maximum number of attempts for a change that conflicts with another.
 const MAX_ATTEMPTS: usize = 10;
@@ -45,10 +46,8 @@ pub(super) struct RotateOptions {
     /// Replaces the current labels.
     pub(super) labels: Option<std::collections::BTreeMap<String, String>>,
     pub(super) run: RunMode,
-    /// Services that the caller updates next to match the new content.
+    /// The services whose specs a deploy changes to match the new content.
     pub(super) changing: Vec<ServiceId>,
-    /// The caller has more contents to store before any service is updated.
-    pub(super) only_stores: bool,
 }
 
 impl RotateOptions {
@@ -185,11 +184,7 @@ impl Control {
                     other => other?,
                 };
             }
-            let rolled = if request.only_stores {
-                0
-            } else {
-                self.roll_out(file.id, &request).await?
-            };
+            let rolled = self.roll_out(file.id, &request).await?;
             let now = self.store.stale();
             let file = now.file(file.id).cloned().unwrap_or(file);
             return Ok(RotateOutcome {
@@ -211,7 +206,7 @@ impl Control {
             for tried in 1..=MAX_ATTEMPTS {
                 let state = self.read().await?.at(self.store.now());
                 let old = state.service(service).filter(|it| it.removed.is_none());
-                let Some(new) = old.and_then(|old| repinned(&state, old, id, request)) else {
+                let Some(new) = old.and_then(|old| repinned(&state, old, id)) else {
                     break;
                 };
                 let entry = Entry {
@@ -360,7 +355,10 @@ fn check_templates_with(
 
 /// Whether a service, or the service that this job belongs to, is in `changing`.
 fn changes_next(state: &State, service: &Service, changing: &[ServiceId]) -> bool {
-    let of = state.updated_after(service).map_or(service.id, |it| it.id);
+    let of = state
+        .owner(service)
+        .and_then(Owner::service)
+        .unwrap_or(service.id);
     changing.contains(&of)
 }
 
@@ -403,18 +401,26 @@ fn rolled<'a>(
         .filter(move |it| {
             request.rotation == Rotation::Rolling || state.sets_variable(&it.spec.task, id)
         })
-        .filter(move |it| !pre_update::is_idle_job(state, it))
-        .filter(|service| skep_proto::run::service_of(&service.spec).is_none())
-        // Only a release runs a migration, which then gets the newest contents.
-        .filter(move |service| !state.is_migration(service))
+        .filter(move |service| jobs::follows_rotation(state, service))
         .filter(move |it| !changes_next(state, it, &request.changing))
 }
 
 /// Whether a service uses an older revision of a file. A stack deploy leaves the rollbacks of other services alone.
 fn lags(state: &State, service: &Service, id: FileId, request: &RotateOptions) -> bool {
     let is_deploy = request.labels.is_some();
-    !(is_deploy && went_back(state, service, id))
+    !(is_deploy && (went_back(state, service, id) || has_newest_content(state, service, id)))
         && take_newest(state, &mut ServiceSpec::clone(&service.spec), Some(id))
+}
+
+/// After a failed release, the newest revision has the content of the one that the service has kept.
+fn has_newest_content(state: &State, service: &Service, id: FileId) -> bool {
+    let newest = state
+        .file(id)
+        .and_then(|file| state.content(id, file.newest()));
+    let given = state.given(&service.spec.task);
+    given
+        .iter()
+        .any(|used| used.file == id && state.content(id, used.revision) == newest)
 }
 
 /// Returns the services that use an older revision of a file, in update order.
@@ -462,32 +468,20 @@ pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<Fi
 }
 
 /// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.
-fn repinned(state: &State, old: &Service, id: FileId, request: &RotateOptions) -> Option<Service> {
+fn repinned(state: &State, old: &Service, id: FileId) -> Option<Service> {
     let file = state.file(id)?;
     let mut spec = ServiceSpec::clone(&old.spec);
     let behind = take_newest(state, &mut spec, Some(id));
-
-    // The contents of one deploy belong together, such as a certificate and its key.
-    let stack = request
-        .labels
-        .as_ref()
-        .and_then(|labels| labels.get(STACK_LABEL));
-    for other in uses(&old.spec.task).filter_map(|(used, _)| state.file(used)) {
-        let is_deployed = other
-            .revisions
-            .last()
-            .is_some_and(|newest| newest.keeps_previous);
-        if is_deployed && stack.is_some() && other.spec.labels.get(STACK_LABEL) == stack {
-            take_newest(state, &mut spec, Some(other.id));
-        }
-    }
-
     let author = Author {
         by: actor::current_actor(),
-        why: format!("{} \"{}\" was rotated", id.kind(), file.spec.name),
+        why: rotation_reason(file),
         at: wall_time(),
     };
     behind.then(|| revised(state, old, spec, author))
+}
+
+pub(super) fn rotation_reason(file: &File) -> String {
+    format!("{} \"{}\" was rotated", file.id.kind(), file.spec.name)
 }
 
 /// Pins each file reference to the revision that the service had before, or else to the newest.

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use skep_proto::file::{Content, File, FileKind, FileSpec, Rotation};
-use skep_proto::limits::FILTERS;
 use skep_proto::wire;
 use tonic::Status;
 
@@ -11,7 +10,7 @@ use super::Control;
 use super::files::{RotateOptions, users};
 use super::rollout::RunMode;
 use crate::access::Access;
-use crate::rpc::{errors, limits};
+use crate::rpc::errors;
 use crate::state::{State, uses};
 
 impl Control {
@@ -89,9 +88,6 @@ impl Control {
         message: wire::RotateFileRequest,
     ) -> Result<wire::RotateFileAnswer, Status> {
         let rotation: Rotation = known(wire::message(message.rotation, "rotation"))?;
-        limits::check(FILTERS, "changing", message.changing.len())?;
-        let changing = message.changing.iter();
-        let changing = changing.map(|id| wire::id(id, "changing"));
         let request = RotateOptions {
             request: known(wire::request_id(&message.request))?,
             kind: kind(message.kind)?,
@@ -103,8 +99,7 @@ impl Control {
                 false => RunMode::Change,
             },
             labels: message.labels.map(|it| BTreeMap::from_iter(it.labels)),
-            changing: known(changing.collect())?,
-            only_stores: message.only_store,
+            changing: Vec::new(),
         };
         let rotated = self.rotate(request).await?;
         Ok(wire::RotateFileAnswer {

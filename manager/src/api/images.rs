@@ -7,7 +7,9 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, FutureExt, join_all};
 use parking_lot::Mutex;
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::image::{BUILT_IN, Digest, Image, ImageRef, RegistryAuth, familiar};
+use skep_proto::image::{
+    BUILT_IN, Digest, Image, ImageRef, RegistryAuth, familiar, split_registry,
+};
 use skep_proto::spec::{PLATFORM_LABEL, Platform, PullPolicy, ServiceSpec};
 use skep_proto::wire;
 use tokio::sync::OnceCell;
@@ -35,9 +37,12 @@ pub struct ResolvedImage {
 /// Why a name could not be resolved: a message for the user with the cause and the next step.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Unresolved {
-    /// The image is not in its registry, or the registry does not respond. A worker may know the image.
+    /// The image is not in its registry. A worker may know the image.
     #[error("{0}")]
     Nowhere(String),
+    /// The registry does not respond.
+    #[error("{0}")]
+    Silent(String),
     /// The image may exist, but the registry requires other credentials or is busy.
     #[error("{0}")]
     Withheld(String),
@@ -167,6 +172,8 @@ pub struct ImageOptions {
     pub by: ResolvedBy,
     /// The platforms of the spec stay, whatever the image supports.
     pub keep_platforms: bool,
+    /// A service runs the tag already, and only its registry can tell whether that has moved.
+    pub follows_tag: bool,
 }
 
 /// Selects among the registry credentials that a service already has.
@@ -208,6 +215,7 @@ pub(super) fn image_options(
             false => ResolvedBy::Manager,
         },
         keep_platforms: false,
+        follows_tag: false,
     })
 }
 
@@ -273,7 +281,14 @@ impl Control {
                 }
                 (Some(found.digest), Resolution::Registry)
             }
-            (Err(Unresolved::Nowhere(reason)), Some(reported)) => {
+            (Err(Unresolved::Silent(reason)), Some(_))
+                if options.follows_tag && has_remote_registry(&name) =>
+            {
+                return Err(Status::failed_precondition(format!(
+                    "cannot resolve image \"{text}\": {reason}"
+                )));
+            }
+            (Err(Unresolved::Nowhere(reason) | Unresolved::Silent(reason)), Some(reported)) => {
                 let warning = fallback_warning(state, reported, &reason);
                 tracing::warn!("{warning}");
                 (Some(reported.digest), Resolution::Reported(warning))
@@ -339,7 +354,7 @@ impl Control {
         };
         let resolving = self.resolver.resolve(image, options.auth.as_ref());
         let found = tokio::time::timeout(timeout, resolving).await;
-        found.unwrap_or_else(|_| Err(Unresolved::Nowhere(format!("no answer within {timeout:?}"))))
+        found.unwrap_or_else(|_| Err(Unresolved::Silent(format!("no answer within {timeout:?}"))))
     }
 
     /// Removes an image name from the cluster. Returns whether it was known.
@@ -359,6 +374,12 @@ impl Control {
             .await?;
         Ok(true)
     }
+}
+
+/// An image that a worker has built often has a name without a registry, or with `localhost` for none.
+fn has_remote_registry(name: &str) -> bool {
+    let (registry, _) = split_registry(name);
+    name.starts_with(&format!("{registry}/")) && registry != "localhost"
 }
 
 /// Whether a service runs another image under the name that a worker has reported, or that a push has handed back. Such a

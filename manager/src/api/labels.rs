@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use skep_proto::option::{self, secret_env};
-use skep_proto::run;
 use skep_proto::spec::{PLATFORM_LABEL, ServiceSpec, profiles};
 use skep_proto::suggest::similar_names;
 
@@ -14,7 +13,7 @@ type Labels = BTreeMap<String, String>;
 /// Describes a label in skep's namespace that would have no effect, unless `old` has it too.
 pub(super) fn without_effect(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Option<String> {
     // The job of a run has skep's own labels, and those of its service.
-    if run::service_of(spec).is_some() {
+    if crate::state::owners::run_of(spec).is_some() {
         return None;
     }
     let of_service = Vec::from_iter(option::ALL.iter().map(|option| option.label));

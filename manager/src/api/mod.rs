@@ -8,7 +8,6 @@ mod backups;
 mod drain;
 mod drills;
 mod drills_rpc;
-mod dry_run;
 mod encryption;
 mod event_filter;
 mod events;
@@ -39,6 +38,7 @@ mod services;
 mod settings;
 mod show;
 mod stacks;
+mod submission;
 mod task_access;
 mod tasks;
 mod tokens;
@@ -135,7 +135,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Control/ChangeRollout", Permission::Deploy),
     ("/skep.v1.Control/RemoveService", Permission::Admin),
     ("/skep.v1.Control/RebalanceServices", Permission::Admin),
-    ("/skep.v1.Control/CheckChanges", Permission::Admin),
+    ("/skep.v1.Control/CheckChanges", Permission::Deploy),
     ("/skep.v1.Control/ListServices", Permission::Read),
     ("/skep.v1.Control/GetService", Permission::ReadOrDeploy),
     ("/skep.v1.Control/WatchService", Permission::ReadOrDeploy),
@@ -234,6 +234,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Scheduling/RunJob", Permission::Admin),
     ("/skep.v2.Scheduling/SuspendJob", Permission::Admin),
     ("/skep.v2.Stacks/BeginRelease", Permission::Deploy),
+    ("/skep.v2.Stacks/SubmitRelease", Permission::Deploy),
     ("/skep.v2.Stacks/AdvanceRelease", Permission::Deploy),
     ("/skep.v2.Stacks/ListReleases", Permission::ReadOrDeploy),
     ("/skep.v1.Builds/Build", Permission::Admin),

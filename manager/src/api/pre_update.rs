@@ -13,8 +13,8 @@ use tonic::Status;
 
 use super::Control;
 use super::images::ImageOptions;
-use super::services::{new_service, validate_spec};
-use crate::plan::{Author, job_before, run_again, stuck, waits_again, waits_for};
+use super::services::validate_spec;
+use crate::plan::{Author, job_before, new_service, run_again, stuck, waits_again, waits_for};
 use crate::rpc::errors;
 use crate::state::{State, slot_volumes};
 
@@ -179,14 +179,8 @@ fn restarted_job(
     }
 }
 
-/// Returns whether a service is a pre-update job that no update is stuck on. Only an update runs such a job again.
-pub(super) fn is_idle_job(state: &State, service: &Service) -> bool {
-    let of = state.updated_after(service);
-    of.is_some_and(|of| !stuck(state, of))
-}
-
-/// Returns a service's pre-update job, which is removed together with the service.
-pub(super) fn of<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Service>> {
+/// Returns a service's pre-update job.
+fn of<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Service>> {
     let before = service.update.as_ref()?.before?;
     let job = state.service(before.job);
     job.filter(|job| job.removed.is_none())

@@ -66,20 +66,13 @@ pub(super) struct RolloutOptions {
     canary: Option<u32>,
     /// A job that must succeed before any slot is updated.
     job: Option<PreUpdateJob>,
-    /// Pin secrets and configs to their newest revisions.
-    newest_files: bool,
 }
 
 impl RolloutOptions {
-    pub(super) fn of(
-        canary: Option<u32>,
-        job: Option<wire::JobBefore>,
-        newest_files: bool,
-    ) -> Self {
+    pub(super) fn of(canary: Option<u32>, job: Option<wire::JobBefore>) -> Self {
         Self {
             canary,
             job: job.map(PreUpdateJob::from),
-            newest_files,
         }
     }
 }
@@ -151,13 +144,8 @@ impl Control {
                 super::services::check_end_of_backups(&mut spec, Some(&old.spec))?;
                 fit_to_level(state, &mut spec);
                 files::pin(state, &mut spec, Some(&old.spec))?;
-                if how.newest_files {
-                    files::take_newest(state, &mut spec, None);
-                } else {
-                    // Only a deploy sets that option, and its dry run has checked the rules of the whole stack.
-                    check_consistent(state, &spec, Some(&old.spec))
-                        .map_err(Status::invalid_argument)?;
-                }
+                check_consistent(state, &spec, Some(&old.spec))
+                    .map_err(Status::invalid_argument)?;
                 validate_spec(state, &spec, Some(&old.spec))?;
                 keeps_a_node(state, old, &spec)?;
                 let logins = logins(old, &spec, &image)?;

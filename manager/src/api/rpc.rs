@@ -102,7 +102,7 @@ impl wire::control_server::Control for Control {
         let mut image = image_options(message.registry_auth, from, message.no_resolve_image)?;
         image.keep_platforms = message.keep_platforms;
         limits::images(&spec, message.before.as_ref())?;
-        let how = RolloutOptions::of(message.canary, message.before, message.newest_files);
+        let how = RolloutOptions::of(message.canary, message.before);
         let req = ChangeRequest {
             always_revises,
             request: request_id(&message.request)?,
@@ -125,7 +125,9 @@ impl wire::control_server::Control for Control {
         &self,
         request: Request<tonic::Streaming<wire::PlannedChange>>,
     ) -> RpcResult<wire::CheckChangesAnswer> {
-        self.dry_run(request.into_inner()).await.map(Response::new)
+        self.check_stack(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn rollback_service(

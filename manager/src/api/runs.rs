@@ -11,12 +11,13 @@ use tonic::{Request, Response, Status};
 
 use super::Control;
 use super::rpc::request_id;
-use super::services::{answered, new_service, validate_spec};
+use super::services::{answered, validate_spec};
 use crate::access::Access;
-use crate::plan::Author;
+use crate::actor;
+use crate::jobs::runs;
+use crate::plan::{Author, new_service};
 use crate::raft_store::wall_time;
 use crate::state::{Answer, Change};
-use crate::{actor, runs};
 
 #[tonic::async_trait]
 impl Runs for Control {

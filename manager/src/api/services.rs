@@ -1,22 +1,20 @@
 //! Commands for services.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::login::Logins;
-use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{FailureAction, PortSpec, Protocol, STACK_LABEL, ServiceSpec};
 use skep_proto::wire::{self, WireId};
 use skep_proto::{option, validate};
 use tonic::Status;
 
 use super::images::ImageOptions;
-use super::{Control, files, pre_update};
+use super::{Control, files};
 use crate::access::Access;
 use crate::plan::cluster_ports;
-use crate::plan::{Author, first_revision, templated};
+use crate::plan::{Author, new_service, templated};
 use crate::rpc::{errors, limits};
 use crate::state::{Answer, Change, State};
 
@@ -65,12 +63,7 @@ impl Control {
             return Ok(removed(&state, id));
         }
         let old = Access::current(&state)?.service(reference)?;
-        let gone = [Some(&old), pre_update::of(&state, &old)];
-        let gone = gone.into_iter().flatten().map(|service| Service {
-            removed: Some(self.store.now()),
-            ..Service::clone(service)
-        });
-        let changes = gone.map(|it| Change::PutService(Arc::new(it))).collect();
+        let changes = crate::jobs::removal(&state, &old, self.store.now());
         self.commit(request, Answer::Service(old.id), changes)
             .await?;
         Ok(removed(&state, old.id))
@@ -103,34 +96,6 @@ pub(super) fn fit_to_level(state: &State, spec: &mut ServiceSpec) {
         if config.failure_action == FailureAction::Pause && !state.has(Feature::Rollbacks) {
             config.failure_action = FailureAction::Auto;
         }
-    }
-}
-
-/// Builds a new service.
-pub(super) fn new_service(
-    id: ServiceId,
-    spec: Arc<ServiceSpec>,
-    logins: Logins,
-    author: Author,
-) -> Service {
-    Service {
-        id,
-        version: 0,
-        created: author.at,
-        updated: author.at,
-        revision: 1,
-        template: 1,
-        templates: BTreeMap::from([(1, Arc::new(spec.task.clone()))]),
-        vips: BTreeMap::new(),
-        ports: named_ports(&spec),
-        removed: None,
-        logins,
-        history: vec![first_revision(&spec, author)],
-        update: None,
-        moving: BTreeSet::new(),
-        rebalance: None,
-        scale_reason: String::new(),
-        spec,
     }
 }
 
@@ -288,17 +253,4 @@ pub(super) fn check_reserved_ports(
              to a task; publish another port"
         )))
     })
-}
-
-/// Returns the ports that the user published explicitly; the manager allocates the others.
-fn named_ports(spec: &ServiceSpec) -> Vec<PortBinding> {
-    let named = spec.ports.iter().filter_map(|port| {
-        Some(PortBinding {
-            protocol: port.protocol,
-            target: port.target,
-            published: port.published?,
-            mode: port.mode,
-        })
-    });
-    named.collect()
 }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{built_name, familiar};
-use skep_proto::level::Feature;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
+use skep_proto::task::Slot;
 use skep_proto::validate;
 use skep_proto::wire::stacks_server::Stacks;
 use skep_proto::wire::{self, WireId};
-use tonic::{Request, Response, Status};
+use tonic::{Request, Response, Status, Streaming};
 
 use super::rpc::request_id;
 use super::{Control, retry_on_conflict};
@@ -17,12 +18,12 @@ use crate::access::Access;
 use crate::actor;
 use crate::plan::version;
 use crate::raft_store::wall_time;
-use crate::record::stacks::{read_member, write_phase};
+use crate::record::stacks::{read_member, write_failure, write_phase};
 use crate::rpc::{errors, limits};
 use crate::stacks::requests::{self, ClientStep};
 use crate::stacks::{history, migrations, rollback};
 use crate::state::stacks::{Phase, Release, ReleaseSpec};
-use crate::state::{Answer, State};
+use crate::state::{Answer, State, VolumeUser, slot_volumes};
 
 /// The open releases of one stack. Each renews its lease through the log.
 const MAX_OPEN: usize = 32;
@@ -41,6 +42,12 @@ impl Stacks for Control {
         limits::check(REFERENCE, "--commit", message.commit.len())?;
 
         let state = self.read_stack(&message.stack).await?;
+        if !message.members.is_empty() {
+            if !Feature::Releases.is_at(message.client_level) {
+                return Err(outdated_client());
+            }
+            check_level(&state)?;
+        }
         let response = Response::new(wire::BeginReleaseResponse {
             release: id.to_bytes(),
         });
@@ -77,11 +84,6 @@ impl Stacks for Control {
         if let Some(number) = message.rollback_to {
             set_rollback(&state, &mut spec, number)?;
         }
-        if !state.has(Feature::Releases) {
-            spec.members
-                .iter_mut()
-                .for_each(|member| member.is_optional = false);
-        }
         requests::check_size(&state, &spec)
             .map_err(|error| Status::invalid_argument(format!("stack {}: {error}", spec.stack)))?;
 
@@ -95,6 +97,15 @@ impl Stacks for Control {
         Ok(response)
     }
 
+    async fn submit_release(
+        &self,
+        request: Request<Streaming<wire::PlannedChange>>,
+    ) -> Result<Response<wire::CheckChangesAnswer>, Status> {
+        self.submit_stack(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn advance_release(
         &self,
         request: Request<wire::AdvanceReleaseRequest>,
@@ -104,8 +115,12 @@ impl Stacks for Control {
         retry_on_conflict(|| self.take_release_step(&message)).await?;
 
         let has_moved_on = |state: &State| {
-            !find(state, &message)
-                .is_ok_and(|release| write_phase(release.phase) == message.wait_while())
+            !find(state, &message).is_ok_and(|release| {
+                write_phase(release.phase) == message.wait_while()
+                    && message
+                        .seen_version
+                        .is_none_or(|seen| seen == release.version)
+            })
         };
         let mut changes = self.store.watch();
         let changed = changes.wait_for(|published| has_moved_on(&published.state));
@@ -131,9 +146,9 @@ impl Stacks for Control {
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
         Ok(Response::new(wire::ListReleasesResponse {
-            has_hooks: state.has(Feature::Hooks),
+            takes_deploys: state.has(Feature::Releases),
+            anonymous_data: anonymous_data(&state, stack),
             built: built_services(&state, stack),
-            outdated_migrations: migrations::outdated(&state, stack),
             rollback_plan: rollback_plan.transpose()?,
             releases: releases.map(|release| show(&state, release)).collect(),
             is_busy: state
@@ -146,7 +161,7 @@ impl Stacks for Control {
 
 impl Control {
     /// Reads the state for a caller who has access to `stack`.
-    async fn read_stack(&self, stack: &str) -> Result<State, Status> {
+    pub(super) async fn read_stack(&self, stack: &str) -> Result<State, Status> {
         validate::name("STACK", stack).map_err(|error| errors::invalid(&error))?;
         let state = self.read().await?;
         Access::current(&state)?.check_stack(stack)?;
@@ -156,7 +171,7 @@ impl Control {
     async fn take_release_step(&self, message: &wire::AdvanceReleaseRequest) -> Result<(), Status> {
         let step = match wire::ReleaseStep::try_from(message.step) {
             Ok(wire::ReleaseStep::Unspecified) => ClientStep::Renew,
-            Ok(wire::ReleaseStep::Submit) => ClientStep::Submit,
+            Ok(wire::ReleaseStep::Submit) => ClientStep::Remove,
             Ok(wire::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
             _ => {
                 return Err(Status::invalid_argument(
@@ -176,6 +191,22 @@ impl Control {
     }
 }
 
+/// A client of the previous release would change the services itself.
+pub(super) fn outdated_client() -> Status {
+    Status::failed_precondition(
+        "this skep is older than the cluster's leader; upgrade it to 0.5.0 or later, and run the command again",
+    )
+}
+
+pub(super) fn check_level(state: &State) -> Result<(), Status> {
+    if state.has(Feature::Releases) {
+        return Ok(());
+    }
+    Err(Status::failed_precondition(
+        UpgradeNeeded(Feature::Releases).to_string(),
+    ))
+}
+
 fn find<'a>(
     state: &'a State,
     message: &wire::AdvanceReleaseRequest,
@@ -187,6 +218,32 @@ fn find<'a>(
             "stack {stack} no longer has this release; see: skep stack history {stack}"
         ))),
     }
+}
+
+fn anonymous_data(state: &State, stack: &str) -> Vec<wire::AnonymousData> {
+    let slot = Slot::Replica(1);
+    let mut found = Vec::new();
+    for service in state
+        .stack_services(stack)
+        .filter(|service| state.uses_anonymous_volumes(service))
+    {
+        let user = VolumeUser::new(&service.spec.name, slot);
+        let is_written = |name: &str| {
+            state
+                .volume(name)
+                .is_some_and(|volume| volume.users.contains_key(&user))
+        };
+        let volumes = slot_volumes::anonymous(state, service, &service.spec.task, slot).into_iter();
+        found.extend(
+            volumes
+                .filter(|volume| volume.exclusive && is_written(&volume.name))
+                .map(|volume| wire::AnonymousData {
+                    service: service.spec.name.clone(),
+                    volume: volume.name,
+                }),
+        );
+    }
+    found
 }
 
 /// Returns the services whose image name stands for what a deploy of the stack has built.
@@ -274,6 +331,10 @@ fn show(state: &State, release: &Release) -> wire::Release {
             .is_removal()
             .then(|| state.stack_services(&spec.stack).count() as u64),
         notes: Vec::new(),
+        version: release.version,
+        is_submitted: release.submitted,
+        is_applied: release.is_applied(),
+        failure: release.failure.as_ref().map(write_failure),
     }
 }
 

@@ -10,8 +10,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{Mode, ServiceSpec};
 
 use super::labels;
-use super::services::new_service;
-use crate::plan::{Author, lacks_encryption, revoked, silent_peers, volumes};
+use crate::plan::{Author, lacks_encryption, new_service, revoked, silent_peers, volumes};
 use crate::state::State;
 
 const UNMONITORED: &str = "with an update monitor of 0s, a task that crashes after its start goes unnoticed and the \

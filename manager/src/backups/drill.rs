@@ -1,13 +1,13 @@
 //! The temporary services that run on new copies: that of a restore drill, and that which loads a dump. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::backup::is_bind;
 use skep_proto::constraint::{Constraint, Key, Operator};
-use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::ids::RequestId;
 use skep_proto::network::Predefined;
 use skep_proto::node::Node;
 use skep_proto::option::ON_VOLUME_LOSS;
@@ -20,8 +20,9 @@ use skep_proto::task::Slot;
 use skep_proto::time::WallTime;
 
 use super::sources::is_shared;
-use crate::plan::{Author, first_revision};
+use crate::plan::{Author, new_service};
 use crate::state::backups::{DumpStage, Restore};
+use crate::state::owners::restore_job;
 use crate::state::{State, slot_volumes};
 
 pub(super) const NO_CHECK: &str = "it has no health check, so nothing would test the data; give a command that does: skep drill restore SERVICE -- COMMAND";
@@ -33,15 +34,6 @@ const MAX_STEM: usize = 36;
 /// The highest. A node without memory for both tasks would otherwise kill the larger one, which is the live database.
 const OOM_SCORE: i32 = 1000;
 
-pub(super) fn service_id(restore: RequestId) -> ServiceId {
-    ServiceId::new(restore.bits())
-}
-
-/// Returns the ID of the service that loads a dump or verifies the load.
-pub(super) fn loader_id(restore: RequestId, stage: DumpStage) -> ServiceId {
-    ServiceId::new(!restore.bits() ^ u128::from(stage.verifies()))
-}
-
 /// Returns a service with one task like those of `live`, but on `copies` and cut off from everything else.
 pub(super) fn service(
     state: &State,
@@ -52,10 +44,7 @@ pub(super) fn service(
 ) -> Service {
     let stage = restore.dump.filter(|stage| stage.starts_service());
     let task = task(state, restore, live, node, copies, stage.is_some());
-    let (id, purpose) = match stage {
-        Some(stage) => (loader_id(id, stage), "load"),
-        None => (service_id(id), "drill"),
-    };
+    let purpose = if stage.is_some() { "load" } else { "drill" };
 
     let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);
     let mut spec = ServiceSpec::new(format!("{stem}.{purpose}-{}", restore.number), task);
@@ -73,25 +62,7 @@ pub(super) fn service(
         why: String::new(),
         at: wall,
     };
-    Service {
-        id,
-        version: 0,
-        created: wall,
-        updated: wall,
-        revision: 1,
-        template: 1,
-        templates: BTreeMap::from([(1, Arc::new(spec.task.clone()))]),
-        vips: BTreeMap::new(),
-        ports: Vec::new(),
-        removed: None,
-        logins: live.logins.clone(),
-        history: vec![first_revision(&spec, author)],
-        update: None,
-        moving: BTreeSet::new(),
-        rebalance: None,
-        scale_reason: String::new(),
-        spec,
-    }
+    new_service(restore_job(id, stage), spec, live.logins.clone(), author)
 }
 
 fn task(

@@ -24,6 +24,7 @@ use crate::decision::{
 use crate::plan::attempt;
 use crate::plan::volumes::is_live;
 use crate::state::backups::{DumpStage, Edit, Phase, Restore};
+use crate::state::owners::restore_job;
 use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
 
 /// Records of restores that have ended, for the clients that still wait for them.
@@ -336,7 +337,7 @@ impl<'a> Step<'a> {
             return self.fail(&reason);
         }
         let Some(service) = state
-            .service(drill::service_id(self.id))
+            .service(restore_job(self.id, None))
             .filter(|service| service.removed.is_none())
         else {
             return self.fail("the drill's service has been removed");
@@ -401,18 +402,16 @@ impl<'a> Step<'a> {
             .state
             .service(id)
             .filter(|service| service.removed.is_none())?;
-        self.changes.push(Change::PutService(Arc::new(Service {
-            removed: Some(self.observed.now),
-            ..Service::clone(service)
-        })));
+        self.changes
+            .extend(crate::jobs::removal(self.state, service, self.observed.now));
         Some(self.restore.clone())
     }
 
     fn clean_up(&mut self) -> Option<Restore> {
         let (state, restore) = (self.state, self.restore);
         let temporary = [
-            restore.is_drill.then(|| drill::service_id(self.id)),
-            restore.dump.map(|stage| drill::loader_id(self.id, stage)),
+            restore.is_drill.then(|| restore_job(self.id, None)),
+            restore.dump.map(|stage| restore_job(self.id, Some(stage))),
         ];
         if let Some(id) = temporary
             .into_iter()

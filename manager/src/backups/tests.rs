@@ -691,7 +691,7 @@ fn a_drill_runs_cut_off_passes_only_with_a_health_check_and_leaves_nothing() {
         start(&mut world, 1, true);
         fetched(&mut world);
 
-        let id = drill::service_id(RESTORE);
+        let id = crate::state::owners::restore_job(RESTORE, None);
         let task = world.state.service(id).unwrap().spec.task.clone();
         let mounts = Vec::from_iter(
             task.container

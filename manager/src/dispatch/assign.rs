@@ -29,6 +29,7 @@ use skep_proto::view::{
 use crate::plan::{fence, node_view};
 use crate::state::legacy::Release;
 use crate::state::slot_volumes::{self, template_labels};
+use crate::state::stacks::stack_of;
 use crate::state::{Holder, ServicePort, State, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
@@ -146,7 +147,25 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
     let others = fence::witnesses(state)
         .take_while(|_| needs_lease)
         .filter(|node| Some(node.id) != task.node);
+    // The managers refuse a second writer by the name of a directory. Only the node can follow a symbolic link.
+    let has_directories = spec.container.written_directories().next().is_some();
+    let has_data = has_directories && state.has_own_data(service, task.slot);
+    let has_run = |earlier: &Arc<Task>| {
+        let mounts = service
+            .templates
+            .get(&earlier.template)
+            .map(|spec| &spec.container.mounts);
+        earlier.created < task.created
+            && state.times(earlier.id).running.is_some()
+            && mounts == Some(&spec.container.mounts)
+    };
     SlotData {
+        is_only_writer: has_data && service.spec.is_single_writer(spec),
+        is_new_writer: has_directories
+            && !has_data
+            && service.spec.labels.contains_key(STACK_LABEL)
+            && service.spec.options().volume_writers.is_none()
+            && !state.tasks_in(service.id, task.slot).any(has_run),
         keeps_anonymous: slot_volumes::keeps_anonymous(service),
         volumes: here
             .filter_map(|volume| Some((volume.anonymous?, volume.name)))
@@ -314,6 +333,9 @@ fn network_view(state: &State, network: &Network, viewer: Option<NodeId>) -> Net
         services.push(names);
     }
     endpoints.sort_by_key(|endpoint| endpoint.task);
+    if !network.spec.ingress {
+        super::stack_names::reserve(state, &mut services, &endpoints);
+    }
     services.sort_by_key(|service| service.id);
     NetworkView {
         id: network.id,
@@ -358,6 +380,7 @@ fn container_view(
         aliases: container.aliases.clone(),
         vip: None,
         stack: String::new(),
+        reserved_names: Vec::new(),
     };
     (endpoint, names)
 }
@@ -434,19 +457,10 @@ fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<Ser
             .map(|spec| aliases(spec, network.id))
             .unwrap_or_default(),
         vip: service.vips.get(&network.id).copied(),
-        stack: stack_for_names(service),
+        stack: stack_of(&service.spec).cloned().unwrap_or_default(),
+        reserved_names: Vec::new(),
     });
     views.collect()
-}
-
-/// The job of a run has the label of its stack only on its container.
-fn stack_for_names(service: &Service) -> String {
-    let spec = &service.spec;
-    let labels = [&*spec.labels, &spec.task.container.labels];
-    let stack = labels
-        .into_iter()
-        .find_map(|labels| labels.get(STACK_LABEL));
-    stack.cloned().unwrap_or_default()
 }
 
 /// Returns the nodes that have an endpoint; with the ingress network or the encryption of all traffic, all nodes.

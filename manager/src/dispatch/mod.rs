@@ -16,6 +16,7 @@ mod pacer;
 pub(crate) mod relay;
 mod rpc;
 mod session;
+mod stack_names;
 mod views;
 
 use tokio::sync::watch;

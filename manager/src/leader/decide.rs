@@ -63,7 +63,7 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
     stacks::decide(state, observed, &mut decisions);
     cron::decide(state, observed, &mut decisions);
     if may_scan {
-        crate::runs::decide(state, observed, &mut decisions);
+        crate::jobs::runs::decide(state, observed, &mut decisions);
     }
     backups::decide(state, observed, may_scan, &mut decisions);
     volumes::decide(state, observed, &mut memory.volumes, &mut decisions);

@@ -95,7 +95,7 @@ pub use update::{
     paused, promoted, resumed, reverted, revised, revoked, rolled_back, run_again,
     stop_failed_tasks, stuck, waits_again, waits_for, with_canary,
 };
-pub(crate) use update::{condition_after, resumed_in, version};
+pub(crate) use update::{condition_after, new_service, resumed_in, version};
 pub use voters::Voters;
 
 /// Maximum size of an entry in bytes. A pass is truncated there and another follows.

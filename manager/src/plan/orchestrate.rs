@@ -15,6 +15,7 @@ use super::draft::{Draft, Slots};
 use super::routes::trial;
 use super::stop::{self, Purpose};
 use super::{MAX_PASS_OBJECTS, attempt, cron, filter, job, scale_down, update};
+use crate::state::owners::Owner;
 use crate::state::{Change, State};
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
@@ -408,7 +409,7 @@ fn put_from(
     (desired, start_at): (TaskState, Option<ClusterTime>),
 ) {
     // A command that a user has run by hand is never repeated, whatever has ended it.
-    if skep_proto::run::service_of(&service.spec).is_some()
+    if matches!(draft.base.owner(service), Some(Owner::Run(_)))
         && draft.base.tasks_of(service.id).next().is_some()
     {
         return;

@@ -11,6 +11,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::deallocate::Acknowledged;
 use super::draft::{Draft, SlotFilter};
 use super::{attempt, stateful, update};
+use crate::state::owners::Owner;
 use crate::state::{Change, State};
 
 /// Number of terminated tasks kept per slot if the state has no cluster object.
@@ -62,7 +63,7 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
     let needed = still_needed(&draft.state, service, slot);
     let service = draft.state.service(service);
     // Only its task shows that a run has started, and must not start again.
-    if service.is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+    if service.is_some_and(|job| matches!(draft.state.owner(job), Some(Owner::Run(_)))) {
         return;
     }
     let with_data =

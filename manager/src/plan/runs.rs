@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_proto::run::service_of;
 use skep_proto::task::Task;
 
 use crate::state::State;
+use crate::state::owners::run_of;
 
 /// The label of a run that writes in place of its stopped service. It holds the targets of those mounts.
 pub(crate) const WRITES_LABEL: &str = "skep.run-writes";
@@ -13,7 +13,7 @@ pub(crate) const WRITES_LABEL: &str = "skep.run-writes";
 /// Returns why a pending task may not be placed yet: a service and the runs that write in its place take turns.
 pub(crate) fn wait_reason(state: &State, task: &Task) -> Option<String> {
     let own = state.service(task.service)?;
-    let service = service_of(&own.spec).unwrap_or(own.id);
+    let service = run_of(&own.spec).unwrap_or(own.id);
     // A task on a down node is never reported as stopped.
     let is_live = |task: &&Arc<Task>| {
         !task.status.state.ended() && task.node.is_none_or(|node| !state.is_down(node))
@@ -30,7 +30,7 @@ pub(crate) fn wait_reason(state: &State, task: &Task) -> Option<String> {
 
     let mut runs = state
         .runs()
-        .filter(|run| service_of(&run.spec) == Some(service));
+        .filter(|run| run_of(&run.spec) == Some(service));
     runs.find_map(|run| {
         let targets = run.spec.labels.get(WRITES_LABEL)?;
         state

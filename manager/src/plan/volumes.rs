@@ -99,14 +99,8 @@ impl<'a> Subject<'a> {
 
     /// Returns the service whose update waits for this job, or that this job is a run of.
     fn parent(&self) -> Option<&'a Service> {
-        let run_of = || {
-            self.state
-                .service(skep_proto::run::service_of(&self.service.spec)?)
-        };
-        self.state
-            .updated_after(self.service)
-            .or_else(run_of)
-            .map(|it| &**it)
+        let parent = self.state.owner(self.service)?.service()?;
+        self.state.service(parent).map(AsRef::as_ref)
     }
 
     fn is_sticky(&self) -> bool {

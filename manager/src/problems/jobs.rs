@@ -31,8 +31,9 @@ pub(super) fn examine(report: &mut Report<'_>, service: &Service, is_stuck: bool
 fn single_run(report: &mut Report<'_>, service: &Service) {
     let (state, name) = (report.state, &service.spec.name);
     // The outcome of a job that runs before an update is that of the update. A `service run` cannot be run again.
-    if state.updated_after(service).is_some()
-        || skep_proto::run::service_of(&service.spec).is_some()
+    if state
+        .owner(service)
+        .is_some_and(|owner| owner.service().is_some())
     {
         return;
     }

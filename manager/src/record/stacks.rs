@@ -2,14 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::file::FileKind;
+use skep_proto::rollout::Until;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::{self, WireError, WireId};
 
 use super::{stored, unknown_kind};
 use crate::state::stacks::{
-    Grant, Member, Phase, Release, ReleaseSpec, StackRecord, Version, Versions,
+    Dependency, FailedRollout, Grant, Member, Phase, Release, ReleaseSpec, StackRecord, Staged,
+    Version, Versions,
 };
 
 pub(super) fn write(record: &StackRecord) -> stored::StackRecord {
@@ -30,6 +33,19 @@ pub(super) fn write(record: &StackRecord) -> stored::StackRecord {
                 allowed: grant.allowed.clone(),
             });
         }
+        StackRecord::Staged((release, position), staged) => {
+            written.staged = Some(stored::StagedService {
+                release: release.to_bytes(),
+                position: *position,
+                id: staged.id.to_bytes(),
+                base: staged.base,
+                spec: Some(staged.spec.as_ref().into()),
+                login: staged.login.as_ref().map(Into::into),
+                why: staged.why.clone(),
+                retries: staged.retries,
+                retry_delay_ms: wire::millis(staged.retry_delay),
+            });
+        }
     }
     written
 }
@@ -41,6 +57,22 @@ pub(super) fn read(record: stored::StackRecord) -> Result<StackRecord, WireError
     if let Some(deleted) = record.deleted_release {
         let id = wire::id(&deleted.id, "release.id")?;
         return Ok(StackRecord::DeletedRelease(deleted.stack, id));
+    }
+    if let Some(record) = record.staged {
+        let key = (
+            wire::id(&record.release, "staged.release")?,
+            record.position,
+        );
+        let staged = Staged {
+            id: wire::id(&record.id, "staged.id")?,
+            base: record.base,
+            spec: Arc::new(wire::message(record.spec, "staged.spec")?),
+            login: record.login.map(Into::into),
+            why: record.why,
+            retries: record.retries,
+            retry_delay: Duration::from_millis(record.retry_delay_ms),
+        };
+        return Ok(StackRecord::Staged(key, Arc::new(staged)));
     }
     let stored::StackGrant {
         token,
@@ -56,12 +88,6 @@ pub(super) fn read(record: stored::StackRecord) -> Result<StackRecord, WireError
 
 fn write_release(release: &Release) -> stored::StackRelease {
     let spec = release.spec.clone();
-    let members = spec.members.into_iter().map(|member| wire::ReleaseMember {
-        name: member.name,
-        depends_on: member.depends_on,
-        is_migration: member.is_migration,
-        is_optional: member.is_optional,
-    });
     stored::StackRelease {
         stack: spec.stack,
         id: release.id.to_bytes(),
@@ -79,7 +105,10 @@ fn write_release(release: &Release) -> stored::StackRelease {
         renewed_ms: release.renewed.millis(),
         deadline_ms: spec.deadline.map(ClusterTime::millis),
         submitted: release.submitted,
-        members: members.collect(),
+        staged: release.staged,
+        applied: release.applied,
+        failure: release.failure.as_ref().map(write_failure),
+        members: spec.members.into_iter().map(write_member).collect(),
         before: write_versions(&release.before),
         secrets_before: write_files(release, FileKind::Secret),
         configs_before: write_files(release, FileKind::Config),
@@ -112,6 +141,9 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
         requested: ClusterTime::from_millis(record.requested_ms),
         renewed: ClusterTime::from_millis(record.renewed_ms),
         submitted: record.submitted,
+        staged: record.staged,
+        applied: record.applied,
+        failure: record.failure.map(read_failure).transpose()?,
         before: read_versions(record.before)?,
         files_before: read_files(FileKind::Secret, record.secrets_before)
             .chain(read_files(FileKind::Config, record.configs_before))
@@ -124,13 +156,65 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
     })
 }
 
+fn write_member(member: Member) -> wire::ReleaseMember {
+    let mut written = wire::ReleaseMember {
+        name: member.name,
+        is_migration: member.is_migration,
+        is_optional: member.is_optional,
+        ..Default::default()
+    };
+    for (position, needed) in (0..).zip(member.depends_on) {
+        match needed.until {
+            Until::Started => {}
+            Until::There | Until::Stays => written.healthy.push(position),
+            Until::Completed => written.completed.push(position),
+        }
+        if !needed.is_required {
+            written.optional.push(position);
+        }
+        written.depends_on.push(needed.name);
+    }
+    written
+}
+
 pub(crate) fn read_member(member: wire::ReleaseMember) -> Member {
+    let needed = member.depends_on.into_iter().map(|name| Dependency {
+        name,
+        until: Until::Started,
+        is_required: true,
+    });
+    let mut depends_on = Vec::from_iter(needed);
+    let mut edit = |positions: Vec<u32>, change: fn(&mut Dependency)| {
+        for position in positions {
+            if let Some(needed) = depends_on.get_mut(position as usize) {
+                change(needed);
+            }
+        }
+    };
+    edit(member.healthy, |needed| needed.until = Until::There);
+    edit(member.completed, |needed| needed.until = Until::Completed);
+    edit(member.optional, |needed| needed.is_required = false);
+
     Member {
         name: member.name,
-        depends_on: member.depends_on,
+        depends_on,
         is_migration: member.is_migration,
         is_optional: member.is_optional,
     }
+}
+
+pub(crate) fn write_failure(failure: &FailedRollout) -> wire::ReleaseFailure {
+    wire::ReleaseFailure {
+        service: failure.service.clone(),
+        state: wire::RolloutState::from(failure.state).into(),
+    }
+}
+
+fn read_failure(failure: wire::ReleaseFailure) -> Result<FailedRollout, WireError> {
+    Ok(FailedRollout {
+        service: failure.service,
+        state: wire::enumeration::<wire::RolloutState, _>(failure.state, "release.failure")?,
+    })
 }
 
 fn write_files(release: &Release, kind: FileKind) -> BTreeMap<String, u64> {
@@ -160,6 +244,7 @@ fn write_versions(versions: &Versions) -> Vec<stored::ReleasedService> {
             id: version.id.to_bytes(),
             revision: version.revision,
             runs_once: version.runs_once,
+            is_failing: version.is_failing,
         });
     services.collect()
 }
@@ -171,6 +256,7 @@ fn read_versions(services: Vec<stored::ReleasedService>) -> Result<Versions, Wir
             id: wire::id(&service.id, "release.services")?,
             revision: service.revision,
             runs_once: service.runs_once,
+            is_failing: service.is_failing,
         };
         versions.insert(service.name, version);
     }

@@ -36,6 +36,7 @@ pub(crate) const STACK_CALLS: &[&str] = &[
     "/skep.v2.Stacks/AdvanceRelease",
     "/skep.v2.Stacks/BeginRelease",
     "/skep.v2.Stacks/ListReleases",
+    "/skep.v2.Stacks/SubmitRelease",
     "/skep.v2.TaskAccess/AttachRun",
     "/skep.v2.TaskAccess/CopyFromTask",
     "/skep.v2.TaskAccess/CopyToTask",

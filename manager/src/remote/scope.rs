@@ -75,6 +75,7 @@ impl Bearer<'_> {
             "RollbackService" => framed(&self.rollback_service(message(&bytes)?)?),
             "ChangeRollout" => framed(&self.change_rollout(message(&bytes)?)?),
             "BeginRelease" => framed(&self.begin_release(message(&bytes)?)?),
+            "CheckChanges" | "SubmitRelease" => self.submission(&bytes)?,
             "ListReleases" => framed(&self.list_releases(message(&bytes)?)?),
             // Only the client that began a release knows its ID.
             "AdvanceRelease" => bytes,
@@ -206,36 +207,47 @@ impl Bearer<'_> {
             return Ok(message);
         }
         message.revision = Some(base_revision(&old, message.revision)?);
-        // A deploy token may not change the content of secrets and configs.
-        message.newest_files = false;
         message.keep_platforms = false;
         let spec = message.spec.clone();
-        let mut new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
-        let base = self.comparable(&old, &mut new);
-        message.spec = Some((&new).into());
+        let new: ServiceSpec = wire::message(spec, "spec").map_err(malformed)?;
         let job = message.before.as_ref().map_or(0, |job| job.image.len());
         limits::check(IMAGE, "IMAGE", new.task.container.image.name.len().max(job))?;
-        check_update(self.bounds, &base, &new).map_err(|it| self.beyond(&it))?;
-        let kept = old.logins.of(&new.task.container.image.name);
-        let auth = message.registry_auth.clone().map(Into::into);
-        let other = auth.is_some() && auth.as_ref() != kept.map(|kept| &**kept);
-        if other || message.registry_auth_from() == wire::RegistryAuthFrom::PreviousSpec {
-            return Err(self.refused(format_args!(
-                "may not change the registry credentials of service \"{}\" (--with-registry-auth); the service \
-                 keeps its current ones",
-                old.spec.name
-            )));
-        }
-        if new.task.container.image != old.spec.task.container.image {
-            check_digest(self.bounds, self.state, &new, digest_check(&message))
-                .map_err(|it| self.beyond(&it))?;
-        }
+        let has_other_login = has_other_login(&old, &new, message.registry_auth.as_ref())
+            || message.registry_auth_from() == wire::RegistryAuthFrom::PreviousSpec;
+        self.check_spec(
+            &old.spec,
+            &new,
+            has_other_login,
+            digest_check(message.no_resolve_image),
+        )?;
         if let Some(job) = &message.before {
-            let check = digest_check(&message);
+            let check = digest_check(message.no_resolve_image);
             check_job(self.bounds, self.state, &new, &job.image, check)
                 .map_err(|it| self.beyond(&it))?;
         }
         Ok(message)
+    }
+
+    fn check_spec(
+        &self,
+        old: &ServiceSpec,
+        new: &ServiceSpec,
+        has_other_login: bool,
+        check: DigestCheck,
+    ) -> Result<(), Status> {
+        check_update(self.bounds, old, new).map_err(|error| self.beyond(&error))?;
+        if has_other_login {
+            return Err(self.refused(format_args!(
+                "may not change the registry credentials of service \"{}\" (--with-registry-auth); the service \
+                 keeps its current ones",
+                old.name
+            )));
+        }
+        if new.task.container.image != old.task.container.image {
+            check_digest(self.bounds, self.state, new, check)
+                .map_err(|error| self.beyond(&error))?;
+        }
+        Ok(())
     }
 
     fn rollback_service(
@@ -306,11 +318,17 @@ impl Bearer<'_> {
     }
 }
 
+fn has_other_login(old: &Service, new: &ServiceSpec, given: Option<&wire::RegistryAuth>) -> bool {
+    let kept = old.logins.of(&new.task.container.image.name);
+    given.is_some_and(|given| kept.is_none_or(|kept| **kept != given.clone().into()))
+}
+
 /// Returns whether the images of an update are resolved at a registry.
-fn digest_check(message: &wire::UpdateServiceRequest) -> DigestCheck {
-    match message.no_resolve_image {
-        true => DigestCheck::Nobody,
-        false => DigestCheck::Registry,
+fn digest_check(no_resolve_image: bool) -> DigestCheck {
+    if no_resolve_image {
+        DigestCheck::Nobody
+    } else {
+        DigestCheck::Registry
     }
 }
 
@@ -337,20 +355,31 @@ fn malformed(error: wire::WireError) -> Status {
 }
 
 /// Decodes the single message of a unary call.
-fn message<M: Message + Default>(bytes: &[u8]) -> Result<M, Status> {
-    let wrong = |what: &str| Status::invalid_argument(format!("cannot decode the request: {what}"));
-    let Some((prefix, message)) = bytes.split_at_checked(PREFIX) else {
-        return Err(wrong("it has no message"));
+fn message<M: Message + Default>(mut bytes: &[u8]) -> Result<M, Status> {
+    let message = next_message(&mut bytes)?;
+    if !bytes.is_empty() {
+        return Err(undecodable("it does not have exactly one message"));
+    }
+    Ok(message)
+}
+
+/// Takes one message from the start of `bytes`.
+fn next_message<M: Message + Default>(bytes: &mut &[u8]) -> Result<M, Status> {
+    let Some((&[compression, length @ ..], rest)) = bytes.split_first_chunk::<PREFIX>() else {
+        return Err(undecodable("it has no message"));
     };
-    if prefix.first() != Some(&0) {
-        return Err(wrong("its message is compressed"));
+    if compression != 0 {
+        return Err(undecodable("its message is compressed"));
     }
-    let length = prefix.get(1..).and_then(|length| length.try_into().ok());
-    let length = length.map(u32::from_be_bytes).map(usize::try_from);
-    if length != Some(Ok(message.len())) {
-        return Err(wrong("it does not have exactly one message"));
-    }
-    M::decode(message).map_err(|error| wrong(&error.to_string()))
+    let (message, rest) = rest
+        .split_at_checked(u32::from_be_bytes(length) as usize)
+        .ok_or_else(|| undecodable("its message is cut short"))?;
+    *bytes = rest;
+    M::decode(message).map_err(|error| undecodable(&error.to_string()))
+}
+
+fn undecodable(reason: &str) -> Status {
+    Status::invalid_argument(format!("cannot decode the request: {reason}"))
 }
 
 /// Encodes a message with its gRPC prefix.

@@ -1,16 +1,17 @@
 //! Watches the new tasks of an atomic release until the release ends. An update watches each only for its monitor time. Pure.
 
+use skep_proto::rollout::OutcomeState;
 use skep_proto::service::Service;
 use skep_proto::spec::FailureAction;
 use skep_proto::task::{Task, TaskState};
 
-use super::history;
+use super::{Failure, history};
 use crate::plan::attempt;
 use crate::state::State;
 use crate::state::stacks::Release;
 
 /// Returns why the release has failed, if one of its new tasks has crashed after the monitor time.
-pub(super) fn find(state: &State, release: &Release) -> Option<String> {
+pub(super) fn find(state: &State, release: &Release) -> Option<Failure> {
     if !release.spec.atomic {
         return None;
     }
@@ -26,11 +27,12 @@ pub(super) fn find(state: &State, release: &Release) -> Option<String> {
         let task = state.tasks_of(service.id).find(|task| {
             task.created >= release.requested && has_crashed_late(state, service, task)
         })?;
-        Some(format!(
-            "{name}: its new task {name}.{} {}; see: skep service logs {name}",
+        let reason = format!(
+            "its new task {name}.{} {}; see: skep service logs {name}",
             task.slot,
             attempt::end_of(task)
-        ))
+        );
+        Some(Failure::of(name, OutcomeState::Failed, reason))
     })
 }
 

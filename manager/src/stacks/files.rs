@@ -1,4 +1,5 @@
-//! Gives the secrets and configs of a failed release their earlier contents. Pure.
+//! Gives the secrets and configs of a failed release their earlier contents, and deletes those and the networks that it has
+//! added. Pure.
 //!
 //! A service names the revision that its tasks get, but a route and a job read the newest one.
 
@@ -6,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileKind, FileRevision, Rotation};
-use skep_proto::service::AUTO_ROLLBACK_AUTHOR;
+use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service};
 use skep_proto::spec::STACK_LABEL;
 use skep_proto::time::WallTime;
 
@@ -70,4 +71,41 @@ pub(super) fn restore_next(state: &State, release: &Release, at: WallTime) -> Op
         file: Arc::new(file),
         content: Some(content.clone()),
     })
+}
+
+/// Returns the deletions of the secrets, configs and networks that a release has created, and that no service uses.
+pub(super) fn deletions_of_added(state: &State, release: &Release) -> Vec<Change> {
+    let is_added = |labels: &BTreeMap<String, String>, created: WallTime| {
+        labels.get(STACK_LABEL) == Some(&release.spec.stack) && created > release.spec.created
+    };
+    let files = state.files().filter(|file| {
+        is_added(&file.spec.labels, file.created)
+            && !release
+                .files_before
+                .contains_key(&(file.id.kind(), file.spec.name.clone()))
+            && state.users_of_file(file.id).next().is_none()
+    });
+    let networks = state.networks().filter(|network| {
+        let has_it = |service: &Arc<Service>| {
+            service.removed.is_none()
+                && service
+                    .spec
+                    .task
+                    .networks
+                    .iter()
+                    .any(|used| used.network == network.id)
+        };
+        is_added(&network.spec.labels, network.created)
+            && !state.services_on(network.id).any(has_it)
+    });
+
+    let files = files.map(|file| Change::DeleteFile {
+        file: file.id,
+        version: file.version,
+    });
+    let networks = networks.map(|network| Change::DeleteNetwork {
+        network: network.id,
+        version: network.version,
+    });
+    files.chain(networks).collect()
 }

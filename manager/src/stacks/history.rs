@@ -38,28 +38,33 @@ pub(crate) fn service<'a>(
     release: &Release,
     name: &str,
 ) -> Option<&'a Arc<Service>> {
-    state.service_named(name).filter(|service| {
-        service.removed.is_none()
-            && service.spec.labels.get(STACK_LABEL) == Some(&release.spec.stack)
-    })
+    state
+        .service_named(name)
+        .filter(|service| service.removed.is_none() && is_in_stack(release, service))
+}
+
+pub(super) fn is_in_stack(release: &Release, service: &Service) -> bool {
+    service.spec.labels.get(STACK_LABEL) == Some(&release.spec.stack)
 }
 
 /// Returns the current versions of the stack's services.
 pub(super) fn versions(state: &State, release: &Release) -> Versions {
     let mut versions = Versions::new();
     for service in state.stack_services(&release.spec.stack) {
-        let name = &service.spec.name;
-        let is_migration = release
-            .member(name)
-            .is_some_and(|member| member.is_migration);
         let version = Version {
             id: service.id,
             revision: service.revision,
-            runs_once: is_migration || runs_to_completion(state, service),
+            runs_once: runs_once(state, release, service),
+            is_failing: false,
         };
-        versions.insert(name.clone(), version);
+        versions.insert(service.spec.name.clone(), version);
     }
     versions
+}
+
+pub(super) fn runs_once(state: &State, release: &Release, service: &Service) -> bool {
+    let member = release.member(&service.spec.name);
+    member.is_some_and(|member| member.is_migration) || runs_to_completion(state, service)
 }
 
 /// Whether a service is a job without a schedule, or has behaved like one.
@@ -67,13 +72,10 @@ pub(crate) fn runs_to_completion(state: &State, service: &Service) -> bool {
     if service.spec.mode.is_job() {
         return !service.spec.is_scheduled();
     }
-    let mut tasks = state
-        .tasks_of(service.id)
-        .filter(|task| task.desired <= TaskState::Running)
-        .peekable();
+    let tasks = || state.tasks_of(service.id);
     service.spec.task.restart.condition != RestartCondition::Any
-        && tasks.peek().is_some()
-        && tasks.all(|task| task.status.state == TaskState::Complete)
+        && tasks().any(|task| task.status.state == TaskState::Complete)
+        && tasks().all(|task| task.status.state.ended() || task.desired > TaskState::Running)
 }
 
 /// Whether a service was created, changed or removed in the turn of a release.

@@ -1,18 +1,21 @@
-//! Keeps a migration within its release: one that has started may finish, and one that has not never starts. Pure.
+//! Keeps a migration within its release: only that retries it, one that has started may finish, and one that has not never
+//! starts. Pure.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::rollout::{Request, RequestKind, Until};
-use skep_proto::service::Service;
-use skep_proto::spec::STACK_LABEL;
-use skep_proto::task::{Task, TaskState, TaskStatus};
+use skep_proto::rollout::{OutcomeState, Request, RequestKind, Until};
+use skep_proto::service::{Revision, Service};
+use skep_proto::spec::{STACK_LABEL, ServiceSpec};
+use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
+use skep_proto::time::ClusterTime;
 
-use super::{Pass, Verdict, history};
+use super::{Failure, Pass, Verdict, history};
 use crate::plan;
 use crate::state::backups;
+use crate::state::owners::Owner;
 use crate::state::stacks::Release;
-use crate::state::{Change, State};
+use crate::state::{Change, LogEntry, State, slot_volumes};
 
 /// A task that has a node gets this long to start. Withdrawing it at once could stop it just after its start.
 const START_GRACE: Duration = Duration::from_secs(30);
@@ -46,28 +49,77 @@ fn is_running(state: &State, service: &Service) -> bool {
         .any(|task| task.status.state >= TaskState::Starting)
 }
 
-/// Returns the names of the migrations of a stack whose data may have been restored since their last run began.
-pub(crate) fn outdated(state: &State, stack: &str) -> Vec<String> {
-    let has_replaced_data = |restore: &&Arc<backups::Restore>| {
+/// Whether the next deploy has to run a migration although nothing changes: its last run has failed, or its data may have
+/// been restored since that began.
+pub(crate) fn is_due(state: &State, migration: &Service) -> bool {
+    let last = state.tasks_of(migration.id).max_by_key(|task| task.created);
+    let last_run = last.map(|task| task.created);
+    let stack = migration.spec.labels.get(STACK_LABEL);
+    let mut neighbours = stack
+        .into_iter()
+        .flat_map(|stack| state.stack_services(stack));
+    let has_replaced_data = |restore: &Arc<backups::Restore>| {
         !restore.is_drill
             && restore.phase != backups::Phase::Fetching
             && (restore.error.is_empty() || !restore.renamed.is_empty())
+            && Some(restore.since) > last_run
+            && state
+                .service_named(&restore.service)
+                .is_some_and(|service| may_reach(migration, service))
     };
-    let restores = state.restores().values().filter(has_replaced_data);
-    let restored = Vec::from_iter(
-        restores
-            .filter_map(|restore| Some((state.service_named(&restore.service)?, restore.since))),
-    );
 
-    let is_outdated = |migration: &&Arc<Service>| {
-        let last_run = state.tasks_of(migration.id).map(|task| task.created).max();
-        restored
-            .iter()
-            .any(|(service, at)| Some(*at) > last_run && may_reach(migration, service))
-            && state.is_migration(migration)
+    let (outcome, _) = plan::outcome(state, migration, completion(migration), state.time());
+    matches!(outcome.state, OutcomeState::Failed | OutcomeState::Paused)
+        || state.owner(migration) == Some(Owner::Release)
+            && (state.restores().values().any(has_replaced_data)
+                || neighbours.any(|service| may_have_other_data(state, service, last)))
+}
+
+/// The managers do not see a restore from an archive. They see that a service with data was stopped, or was sent to another copy.
+fn may_have_other_data(state: &State, service: &Service, last_run: Option<&Arc<Task>>) -> bool {
+    let slot = Slot::Replica(1);
+    let volumes = slot_volumes::owned(state, service, (service.template, &service.spec.task), slot);
+    let Some(last_run) = last_run.filter(|_| volumes.iter().any(|volume| volume.writable)) else {
+        return false;
     };
-    let services = state.stack_services(stack).filter(is_outdated);
-    services.map(|service| service.spec.name.clone()).collect()
+    let is_stop = |revision: &Revision| {
+        revision.spec.mode.replicas() == Some(0) && revision.at > last_run.status.at
+    };
+
+    let tasks = || {
+        state
+            .tasks_in(service.id, slot)
+            .filter(|task| state.times(task.id).running.is_some())
+    };
+    let node_at = |time: ClusterTime| {
+        tasks()
+            .filter(|task| task.created <= time)
+            .max_by_key(|task| task.created)?
+            .node
+    };
+    let has_other_copy = node_at(last_run.created)
+        .zip(node_at(state.time()))
+        .is_some_and(|(then, now)| {
+            let mut copies = volumes
+                .iter()
+                .filter_map(|volume| state.volume(&volume.name)?.copies.get(&now));
+            then != now && copies.any(|copy| !copy.shared && !copy.moved_in)
+        });
+    has_other_copy || service.history.iter().any(is_stop)
+}
+
+fn completion(service: &Service) -> Request {
+    Request {
+        until: Until::Completed,
+        ..Request::new(service.revision, RequestKind::Repeat)
+    }
+}
+
+fn last_attempt<'a>(state: &'a State, service: &Service) -> Option<&'a Arc<Task>> {
+    let tasks = state
+        .tasks_of(service.id)
+        .filter(|task| task.template == service.template);
+    tasks.max_by_key(|task| task.created)
 }
 
 /// Its database may be in another stack.
@@ -115,6 +167,72 @@ pub(crate) fn check_update(
 }
 
 impl Pass<'_> {
+    /// Returns when a migration of the release runs again, if its last attempt has failed and its file allows another.
+    pub(super) fn next_attempt(&self, release: &Release, service: &Service) -> Option<ClusterTime> {
+        let mut applied = self.state.staged(release).take(release.applied as usize);
+        let staged = applied.find(|staged| staged.id == service.id)?;
+        let retries = service.spec.task.force.wrapping_sub(staged.spec.task.force);
+        if retries >= staged.retries.into()
+            || release.services.get(&service.spec.name)?.revision != service.revision
+        {
+            return None;
+        }
+
+        // Without a report of its end, it may still run.
+        let state = self.state;
+        let last = last_attempt(state, service)
+            .filter(|task| task.status.state.ended() && task.status.state != TaskState::Complete)?;
+        let at = state
+            .times(last.id)
+            .ended
+            .unwrap_or(last.created)
+            .after(staged.retry_delay);
+        release
+            .spec
+            .deadline
+            .is_none_or(|deadline| at < deadline)
+            .then_some(at)
+    }
+
+    pub(super) fn retry_migrations(&mut self, release: &Release) -> Option<LogEntry> {
+        let state = self.state;
+        let failed = of(state, release).find(|service| {
+            self.next_attempt(release, service)
+                .is_some_and(|at| self.has_come(at))
+                && !is_running(state, service)
+        })?;
+
+        let mut spec = ServiceSpec::clone(&failed.spec);
+        spec.task.force = spec.task.force.wrapping_add(1);
+        let again = plan::revised(
+            &state.clone().at(self.observed.now),
+            failed,
+            spec,
+            self.author(release, ""),
+        );
+        Some(self.put_services(release.clone(), vec![Arc::new(again)]))
+    }
+
+    /// Adds to the failure of a migration what happens next.
+    pub(super) fn explain_migration(&self, service: &Service, mut failure: Failure) -> Failure {
+        let name = &service.spec.name;
+        let may_run = last_attempt(self.state, service)
+            .is_some_and(|task| task.node.is_some() && !task.status.state.ended());
+        match failure.rollout.as_ref().map(|rollout| rollout.state) {
+            Some(OutcomeState::Failed | OutcomeState::Paused) if may_run => {
+                failure.text += &format!(
+                    "; it may still run there, so it is not tried again; before the next deploy, see: skep service ps {name}"
+                );
+            }
+            Some(OutcomeState::Failed) => {
+                failure.text +=
+                    "; other services wait for it to complete, and the next deploy runs it again";
+            }
+            _ => {}
+        }
+        failure
+    }
+
     /// Returns the changes that withdraw the migrations which have not started, or `None` while one has to be waited for.
     pub(super) fn end_migrations(&mut self, release: &Release) -> Option<Vec<Change>> {
         if running(self.state, release).is_some() {
@@ -145,11 +263,7 @@ impl Pass<'_> {
 
     /// Like [`Self::end_migrations`], for a migration whose task the planner may have yet to create.
     fn end_update(&mut self, service: &Service) -> Option<Vec<Change>> {
-        let request = Request {
-            until: Until::Completed,
-            ..Request::new(service.revision, RequestKind::Repeat)
-        };
-        let paused = match self.judge_service(service, request) {
+        let paused = match self.judge_service(service, completion(service)) {
             Verdict::Pending => return None,
             Verdict::Succeeded => None,
             Verdict::Failed(_) | Verdict::Incomplete(_) => {

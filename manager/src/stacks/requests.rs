@@ -1,6 +1,7 @@
 //! What the client of a release can ask for. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
@@ -8,16 +9,20 @@ use skep_proto::time::ClusterTime;
 
 use super::{files, history, put};
 use crate::plan::MAX_ENTRY_BYTES;
-use crate::state::stacks::{Phase, Release, ReleaseSpec, Versions};
+use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Staged, Versions};
 use crate::state::{Operation, State};
 
 /// A lease is written at most this often.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
 
+const STOPPED: &str = "its client stopped before it had updated all services";
+
 /// The rest of an entry is for the change of a service that goes with the record, and for its error.
 const MAX_RECORD_BYTES: usize = MAX_ENTRY_BYTES - (128 << 10);
 /// The most bytes that a name takes in a record besides its text: tags, lengths, an ID and a revision.
 const NAME_OVERHEAD: usize = 26;
+/// The same for a dependency: a tag, a length and its position in two lists.
+const DEPENDENCY_OVERHEAD: usize = 7;
 
 #[derive(Debug, thiserror::Error)]
 #[error(
@@ -29,7 +34,9 @@ pub(crate) struct TooLarge(usize);
 /// Checks that every later entry of a release can be written. One that cannot would keep the turn for ever.
 pub(crate) fn check_size(state: &State, spec: &ReleaseSpec) -> Result<(), TooLarge> {
     let dependencies = spec.members.iter().flat_map(|member| &member.depends_on);
-    let dependencies: usize = dependencies.map(|name| name.len() + 3).sum();
+    let dependencies: usize = dependencies
+        .map(|needed| needed.name.len() + DEPENDENCY_OVERHEAD)
+        .sum();
 
     let existing = state
         .stack_services(&spec.stack)
@@ -58,8 +65,8 @@ pub(crate) fn check_size(state: &State, spec: &ReleaseSpec) -> Result<(), TooLar
 #[derive(Clone, Copy)]
 pub(crate) enum ClientStep<'a> {
     Renew,
-    /// All changes have been made.
-    Submit,
+    /// Starts the removal of a stack.
+    Remove,
     /// With the reason if the deploy has failed.
     Finish(&'a str),
 }
@@ -72,7 +79,12 @@ pub(crate) fn queue(
     now: ClusterTime,
 ) -> Vec<Operation> {
     let mut operations = history::forget_removed(state, now);
-    operations.push(put(Release {
+    operations.push(put(queued(id, spec, now)));
+    operations
+}
+
+pub(super) fn queued(id: RequestId, spec: ReleaseSpec, now: ClusterTime) -> Release {
+    Release {
         id,
         version: 0,
         spec,
@@ -81,6 +93,8 @@ pub(crate) fn queue(
         requested: now,
         renewed: now,
         submitted: false,
+        staged: 0,
+        applied: 0,
         before: Versions::new(),
         files_before: BTreeMap::new(),
         services: Versions::new(),
@@ -88,8 +102,35 @@ pub(crate) fn queue(
         removed: Vec::new(),
         kept: Vec::new(),
         error: String::new(),
-    }));
-    operations
+        failure: None,
+    }
+}
+
+/// Returns the operation that stores the service which a release changes at `position`.
+pub(crate) fn stage(release: RequestId, position: u32, staged: Staged) -> Operation {
+    StackRecord::Staged((release, position), Arc::new(staged)).into_operation()
+}
+
+/// Returns the operation that goes with each entry of a submission, so that none is applied after the turn has ended.
+/// `staged` is the number of its services, if the entry is its last.
+pub(crate) fn submit(
+    state: &State,
+    release: &Release,
+    staged: Option<u32>,
+    now: ClusterTime,
+) -> Option<Operation> {
+    if release.phase != Phase::Applying || release.submitted {
+        return None;
+    }
+    let mut new = Release {
+        renewed: now,
+        ..release.clone()
+    };
+    if let Some(staged) = staged {
+        (new.submitted, new.staged) = (true, staged);
+        new.services = history::versions(state, release);
+    }
+    Some(put(new))
 }
 
 /// Returns the operation for a step, unless the release is past it.
@@ -105,11 +146,9 @@ pub(crate) fn advance(
             ..release.clone()
         },
         (Phase::Applying, ClientStep::Finish(error)) => finished(state, release, error),
-        (Phase::Applying, ClientStep::Submit) if !release.submitted => Release {
-            submitted: true,
-            services: requested(state, release),
-            ..release.clone()
-        },
+        (Phase::Applying, ClientStep::Remove) if release.is_removal() => {
+            return submit(state, release, Some(0), now);
+        }
         (Phase::Queued | Phase::Applying, _) if now.since(release.renewed) >= RENEWAL_INTERVAL => {
             release.clone()
         }
@@ -121,35 +160,24 @@ pub(crate) fn advance(
     }))
 }
 
-/// Returns the release as the leader takes it over.
-pub(super) fn finished(state: &State, release: &Release, error: &str) -> Release {
+/// Returns a release whose client has lost its lease. One that is submitted goes on.
+pub(super) fn unattended(state: &State, release: &Release) -> Release {
     let mut new = release.clone();
     new.phase = Phase::Verifying;
-    if new.error.is_empty() {
-        error.clone_into(&mut new.error);
-    }
     if !release.submitted {
-        new.services = requested(state, release);
-        if new.error.is_empty() {
-            "its client stopped before it had updated all services".clone_into(&mut new.error);
-        }
+        new.services = history::versions(state, release);
+        STOPPED.clone_into(&mut new.error);
     }
     new
 }
 
-/// Returns the versions that a deploy has asked for. A service may have rolled back by itself already.
-fn requested(state: &State, release: &Release) -> Versions {
-    let mut versions = history::versions(state, release);
-    for (name, version) in &mut versions {
-        let before = release
-            .before
-            .get(name)
-            .filter(|before| before.id == version.id);
-        if let Some(service) = state.service(version.id) {
-            version.revision = service
-                .asked_for_last()
-                .max(before.map_or(0, |before| before.revision));
-        }
+/// Returns a release whose client has left on purpose. That stops a deploy which has not reached all services.
+fn finished(state: &State, release: &Release, error: &str) -> Release {
+    let mut new = unattended(state, release);
+    if !error.is_empty() {
+        error.clone_into(&mut new.error);
+    } else if !release.is_applied() {
+        STOPPED.clone_into(&mut new.error);
     }
-    versions
+    new
 }

@@ -10,7 +10,7 @@ use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{FailureAction, STACK_LABEL, UpdateConfig};
 
-use super::{Pass, Verdict, entry, files, history};
+use super::{Failure, Pass, Verdict, entry, files, history};
 use crate::decision::{Call, entry_with_change};
 use crate::plan::routes::requested;
 use crate::plan::{self, Author, version};
@@ -27,7 +27,7 @@ pub(crate) enum Obstacle {
     Unknown(u64),
     #[error("release {0} did not succeed")]
     Unsuccessful(u64),
-    #[error("service {0} has been removed since")]
+    #[error("its service {0} has been removed since, even if another has that name now")]
     Removed(String),
     #[error("service {0} no longer keeps revision {1}")]
     Forgotten(String, u64),
@@ -181,7 +181,7 @@ pub(crate) fn needs_file(state: &State, id: FileId) -> Option<&String> {
         .services()
         .filter(|service| service.removed.is_none() && service.history.iter().any(has_it))
         // A job is not rolled back with its service or its stack.
-        .filter(|service| state.updated_after(service).is_none() && !state.is_migration(service));
+        .filter(|service| state.owner(service).is_none());
     let user = former_users.find(|service| {
         version::target(state, service, None).is_ok_and(has_it)
             || released(service)
@@ -290,7 +290,7 @@ impl Pass<'_> {
         for (name, dependencies) in members.chain(others.map(|name| (name, &[][..]))) {
             if dependencies
                 .iter()
-                .any(|name| remaining.waiting.contains(name))
+                .any(|needed| remaining.waiting.contains(&needed.name))
             {
                 remaining.waiting.insert(name);
             } else if let Some(version) = versions.get(name).filter(|version| !version.runs_once)
@@ -312,8 +312,23 @@ impl Pass<'_> {
         let is_own = |service: &Arc<Service>| {
             service.spec.labels.get(STACK_LABEL) == Some(&release.spec.stack)
         };
-        if !remaining.conflicts.is_empty() && self.state.removed_services().any(is_own) {
+        let is_removing = self.state.removed_services().any(is_own);
+        if !remaining.conflicts.is_empty() && is_removing {
             return None;
+        }
+        if release.spec.rollback_to.is_none() && remaining.failures.is_empty() {
+            for deletion in files::deletions_of_added(self.state, release) {
+                let mut draft = self.state.clone();
+                match draft.try_change(
+                    draft.applied().saturating_add(1),
+                    self.observed.now,
+                    &deletion,
+                ) {
+                    Ok(()) => return Some(entry_with_change(deletion)),
+                    Err(_) if is_removing => return None,
+                    Err(_) => {}
+                }
+            }
         }
         Some(self.end_rollback(release, &[remaining.failures, remaining.conflicts].concat()))
     }
@@ -331,8 +346,8 @@ impl Pass<'_> {
             match self.judge_service(service, Request::new(*revision, RequestKind::Repeat)) {
                 Verdict::Pending => remaining.waiting.extend([name]),
                 Verdict::Succeeded => {}
-                Verdict::Failed(reason) | Verdict::Incomplete(reason) => {
-                    remaining.failures.push(reason)
+                Verdict::Failed(Failure { text, .. }) | Verdict::Incomplete(text) => {
+                    remaining.failures.push(text)
                 }
             }
         } else if service.is_none_or(|service| service.revision != version.revision) {

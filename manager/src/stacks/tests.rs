@@ -1,16 +1,21 @@
 //! Releases and rollbacks with default options, under the real planner.
 
 use skep_proto::file::{Content, File, FileId, FileKind, FileRevision, FileSpec, Rotation};
-use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::option::ROUTE;
-use skep_proto::spec::{Mode, Mount, MountSource, Propagation, STACK_LABEL, ServiceSpec};
+use skep_proto::rollout::{OutcomeState, RequestKind, Until};
+use skep_proto::service::Service;
+use skep_proto::spec::{
+    FailureAction, Mode, Mount, MountSource, Propagation, STACK_LABEL, ServiceSpec,
+};
 use skep_proto::task::TaskState;
 
 use super::requests::ClientStep;
 use super::*;
 use crate::decision::entry_with_operations;
+use crate::plan::{self, SessionState};
 use crate::problems::tests::world::{World, spec};
-use crate::state::stacks::ReleaseSpec;
+use crate::state::stacks::{Dependency, Member, ReleaseSpec, Staged};
 
 const STACK: &str = "shop";
 
@@ -19,21 +24,7 @@ fn create(world: &mut World, name: &str, edit: impl FnOnce(&mut ServiceSpec)) {
     spec.labels.insert(STACK_LABEL.to_owned(), STACK.to_owned());
     edit(&mut spec);
     world.create(spec);
-    wait(world, 10);
-}
-
-/// Lets time pass while the client of a release renews its lease.
-fn wait(world: &mut World, seconds: u64) {
-    for _ in 0..seconds {
-        world.run(1);
-        let releases = world.state.releases(STACK);
-        let renewal = releases.iter().find_map(|release| {
-            requests::advance(&world.state, release, ClientStep::Renew, world.facts.now)
-        });
-        if let Some(renewal) = renewal {
-            world.operate(renewal);
-        }
-    }
+    world.run(10);
 }
 
 fn keep_data(spec: &mut ServiceSpec) {
@@ -79,7 +70,11 @@ fn is_running(world: &World, service: &Service) -> bool {
 fn shop() -> ReleaseSpec {
     let member = |name: &str, depends_on: &[&str]| Member {
         name: name.to_owned(),
-        depends_on: Vec::from_iter(depends_on.iter().map(|name| (*name).to_owned())),
+        depends_on: Vec::from_iter(depends_on.iter().map(|name| Dependency {
+            name: (*name).to_owned(),
+            until: Until::There,
+            is_required: true,
+        })),
         is_migration: false,
         is_optional: false,
     };
@@ -109,14 +104,56 @@ fn step(world: &mut World, id: RequestId, step: ClientStep<'_>) {
     world.operate(operation.unwrap());
 }
 
-/// Makes the changes as the client of a release does, and returns the release when it has ended.
-fn deploy(world: &mut World, spec: ReleaseSpec, changes: impl FnOnce(&mut World)) -> Release {
+/// Returns the spec of a service of the stack with another image, to stage.
+fn with_image(world: &World, name: &str, image: &str) -> Staged {
+    let old = world.state.service_named(name);
+    let mut spec = old.map_or_else(|| spec(name, image), |old| ServiceSpec::clone(&old.spec));
+    spec.labels.insert(STACK_LABEL.to_owned(), STACK.to_owned());
+    image.clone_into(&mut spec.task.container.image.name);
+    Staged {
+        id: old.map_or(ServiceId::new(1000 + name.len() as u128), |old| old.id),
+        base: old.map(|old| old.revision),
+        spec: Arc::new(spec),
+        login: None,
+        why: String::new(),
+        retries: 0,
+        retry_delay: Duration::ZERO,
+    }
+}
+
+fn submit(world: &mut World, id: RequestId, staged: Vec<Staged>) {
+    let count = u32::try_from(staged.len()).ok();
+    let mut operations = Vec::from_iter(
+        (0..)
+            .zip(staged)
+            .map(|(position, staged)| requests::stage(id, position, staged)),
+    );
+    operations.extend(requests::submit(
+        &world.state,
+        &release(world, id),
+        count,
+        world.facts.now,
+    ));
+    assert!(
+        world
+            .apply(entry_with_operations(operations))
+            .is_fully_applied()
+    );
+    assert_eq!(world.state.reloaded(), world.state);
+}
+
+/// Submits a release whose client is then killed, and returns it when it has ended.
+fn deploy_staged(world: &mut World, spec: ReleaseSpec, staged: Vec<Staged>) -> Release {
     let id = start(world, spec);
-    changes(world);
-    step(world, id, ClientStep::Submit);
-    step(world, id, ClientStep::Finish(""));
+    submit(world, id, staged);
     world.run(120);
     release(world, id)
+}
+
+/// Deploys the images of `db` and `web`.
+fn deploy(world: &mut World, spec: ReleaseSpec, [db, web]: [&str; 2]) -> Release {
+    let staged = vec![with_image(world, "db", db), with_image(world, "web", web)];
+    deploy_staged(world, spec, staged)
 }
 
 fn with_shop(edit_db: impl FnOnce(&mut ServiceSpec)) -> World {
@@ -125,11 +162,13 @@ fn with_shop(edit_db: impl FnOnce(&mut ServiceSpec)) -> World {
         world.liveness.nodes.entry(node.id).or_default().session = SessionState::Open;
     }
 
-    let first = deploy(&mut world, shop(), |world| {
-        create(world, "db", edit_db);
-        create(world, "web", pin);
-    });
-    assert_eq!(first.phase, Phase::Succeeded);
+    let [mut db, mut web] = ["db", "web"].map(|name| with_image(&world, name, "works"));
+    edit_db(Arc::make_mut(&mut db.spec));
+    pin(Arc::make_mut(&mut web.spec));
+    assert_eq!(
+        deploy_staged(&mut world, shop(), vec![db, web]).phase,
+        Phase::Succeeded
+    );
     world
 }
 
@@ -206,13 +245,16 @@ fn a_failed_release_returns_every_service_and_secret() {
     let mut world = with_shop(|_| {});
     store(&mut world, "old");
 
-    let failed = deploy(&mut world, shop(), |world| {
-        store(world, "new");
-        world.set_image("db", "works-too");
-        wait(world, 8);
-        world.set_image("web", "crashes");
-    });
+    let id = start(&mut world, shop());
+    store(&mut world, "new");
+    let staged = vec![
+        with_image(&world, "db", "works-too"),
+        with_image(&world, "web", "crashes"),
+    ];
+    submit(&mut world, id, staged);
+    world.run(120);
 
+    let failed = release(&world, id);
     assert_eq!(failed.phase, Phase::RolledBack, "{}", failed.error);
     assert_eq!([image(&world, "db"), image(&world, "web")], ["works"; 2]);
     let secret = world
@@ -225,26 +267,82 @@ fn a_failed_release_returns_every_service_and_secret() {
 }
 
 #[test]
-fn a_release_without_its_client_is_rolled_back_by_the_next_leader() {
+fn the_next_leader_finishes_a_release_unless_its_client_has_stopped_it() {
+    for (is_cancelled, phase, expected) in [
+        (false, Phase::Succeeded, "works-too"),
+        (true, Phase::RolledBack, "works"),
+    ] {
+        let mut world = with_shop(|_| {});
+        let id = start(&mut world, shop());
+        let staged = ["db", "web"].map(|name| with_image(&world, name, "works-too"));
+        submit(&mut world, id, staged.into());
+        world.tick();
+        assert_eq!(
+            [image(&world, "db"), image(&world, "web")],
+            ["works-too", "works"]
+        );
+
+        if is_cancelled {
+            step(&mut world, id, ClientStep::Finish(""));
+        }
+        world.elect();
+        world.run(90);
+        assert_eq!(release(&world, id).phase, phase);
+        assert_eq!([image(&world, "db"), image(&world, "web")], [expected; 2]);
+        assert_eq!(world.state.staged(&release(&world, id)).count(), 0);
+    }
+}
+
+#[test]
+fn a_release_overwrites_no_change_that_was_made_while_it_waited() {
     let mut world = with_shop(|_| {});
     let id = start(&mut world, shop());
-    world.set_image("db", "works-too");
-    world.run(2);
-    world.elect();
+    let staged = ["db", "web"].map(|name| with_image(&world, name, "works-too"));
+    submit(&mut world, id, staged.into());
+    world.tick();
+    world.update("web", |spec| spec.mode = Mode::Replicated { replicas: 2 });
     world.run(90);
 
-    assert_eq!(release(&world, id).phase, Phase::RolledBack);
-    assert_eq!(image(&world, "db"), "works");
+    let ended = release(&world, id);
+    assert!(
+        ended.error.starts_with("web: it was changed while"),
+        "{ended:?}"
+    );
+    assert_eq!([image(&world, "db"), image(&world, "web")], ["works"; 2]);
+}
+
+#[test]
+fn a_failing_migration_runs_as_often_as_its_file_allows() {
+    for retries in [0, 2] {
+        let mut world = with_shop(|_| {});
+        let mut spec = shop();
+        spec.members[0].is_migration = true;
+        "migrate".clone_into(&mut spec.members[0].name);
+        spec.members[1].depends_on[0] = Dependency {
+            name: "migrate".to_owned(),
+            until: Until::Completed,
+            is_required: true,
+        };
+        let mut migration = with_image(&world, "migrate", "crashes");
+        (migration.spec, migration.retries) = (Arc::new(migration.spec.to_run_once()), retries);
+        let web = with_image(&world, "web", "works-too");
+        let ended = deploy_staged(&mut world, spec, vec![migration, web]);
+
+        assert_eq!(ended.phase, Phase::RolledBack, "{ended:?}");
+        assert_eq!(world.service("web").revision, 1);
+        let migration = world.service("migrate");
+        assert_eq!(
+            world.state.tasks_of(migration.id).count(),
+            1 + retries as usize
+        );
+        assert!(migrations::is_due(&world.state, &migration));
+    }
 }
 
 #[test]
 fn a_failed_release_keeps_a_database_whose_new_image_has_run() {
     let mut world = with_shop(keep_data);
-    let failed = deploy(&mut world, shop(), |world| {
-        world.set_image("db", "works-too");
-        wait(world, 8);
-        world.set_image("web", "crashes");
-    });
+    let failed = deploy(&mut world, shop(), ["works-too", "crashes"]);
 
     assert_eq!(failed.phase, Phase::Failed);
     assert!(
@@ -261,12 +359,7 @@ fn a_failed_release_keeps_a_database_whose_new_image_has_run() {
 #[test]
 fn a_failed_first_release_keeps_its_services() {
     let mut world = World::new();
-    let failed = deploy(&mut world, shop(), |world| {
-        create(world, "db", |_| {});
-        create(world, "web", |spec| {
-            "crashes".clone_into(&mut spec.task.container.image.name)
-        });
-    });
+    let failed = deploy(&mut world, shop(), ["works", "crashes"]);
 
     assert_eq!(failed.phase, Phase::Failed);
     assert_eq!(world.state.stack_services(STACK).count(), 2);
@@ -277,10 +370,8 @@ fn a_failed_optional_dependency_rolls_no_other_service_back() {
     let mut world = with_shop(|_| {});
     let mut spec = shop();
     spec.members[0].is_optional = true;
-    let ended = deploy(&mut world, spec, |world| {
-        world.set_image("db", "crashes");
-        world.set_image("web", "works-too");
-    });
+    spec.members[1].depends_on[0].is_required = false;
+    let ended = deploy(&mut world, spec, ["crashes", "works-too"]);
 
     assert_eq!(ended.phase, Phase::Failed, "{ended:?}");
     assert_eq!(
@@ -295,7 +386,7 @@ fn a_release_whose_record_cannot_be_written_is_refused() {
     let mut spec = shop();
     assert!(requests::check_size(&world.state, &spec).is_ok());
 
-    spec.members[1].depends_on = vec!["n".repeat(60); 20_000];
+    spec.members[1].depends_on = vec![spec.members[1].depends_on[0].clone(); 200_000];
     assert!(requests::check_size(&world.state, &spec).is_err());
 }
 
@@ -309,7 +400,7 @@ fn a_removal_stops_a_service_before_its_dependency_and_needs_no_client() {
         ..ReleaseSpec::default()
     };
     let id = start(&mut world, removal);
-    step(&mut world, id, ClientStep::Submit);
+    step(&mut world, id, ClientStep::Remove);
 
     for _ in 0..60 {
         world.tick();
@@ -364,4 +455,91 @@ fn a_rollback_changes_the_version_and_keeps_later_settings() {
     assert_eq!(spec.mode, Mode::Replicated { replicas: 2 });
     assert_eq!(spec.labels.get("team").unwrap(), "sales");
     assert_eq!(spec.options().routing.routes[0].port, 80);
+}
+
+#[test]
+fn a_service_that_was_failing_and_is_unchanged_rolls_no_release_back() {
+    let mut world = with_shop(|spec| spec.update.failure_action = FailureAction::Continue);
+    world.set_image("db", "crashes");
+    world.run(60);
+
+    let mut spec = shop();
+    spec.members[1].depends_on.clear();
+    let staged = vec![with_image(&world, "web", "works-too")];
+    let ended = deploy_staged(&mut world, spec, staged);
+    assert!(
+        ended.phase == Phase::Failed && ended.error.starts_with("db: "),
+        "{ended:?}"
+    );
+    assert_eq!(image(&world, "web"), "works-too");
+}
+
+#[test]
+fn a_migration_is_due_after_its_database_was_stopped_for_a_restore() {
+    let mut world = with_shop(keep_data);
+    let mut spec = shop();
+    spec.members[1].is_migration = true;
+    "migrate".clone_into(&mut spec.members[1].name);
+    let mut migration = with_image(&world, "migrate", "exits");
+    migration.spec = Arc::new(migration.spec.to_run_once());
+    assert_eq!(
+        deploy_staged(&mut world, spec, vec![migration]).phase,
+        Phase::Succeeded
+    );
+    assert!(!migrations::is_due(&world.state, &world.service("migrate")));
+
+    for replicas in [0, 1] {
+        world.update("db", |spec| spec.mode = Mode::Replicated { replicas });
+        world.run(10);
+    }
+    assert!(migrations::is_due(&world.state, &world.service("migrate")));
+}
+
+#[test]
+fn a_rollback_does_without_a_network_that_has_been_removed() {
+    let world = with_shop(|_| {});
+    let current = world.service("web").spec.clone();
+    let mut earlier = ServiceSpec::clone(&current);
+    earlier.task.networks.push(skep_proto::spec::NetworkUse {
+        network: skep_proto::ids::NetworkId::new(77),
+        aliases: Vec::new(),
+    });
+    assert_eq!(
+        plan::version::with_version(&world.state, &current, &earlier),
+        *current
+    );
+}
+
+#[test]
+fn a_failed_release_deletes_the_secret_that_it_has_added() {
+    let mut world = with_shop(|_| {});
+    let id = start(&mut world, shop());
+    store(&mut world, "new");
+    let staged = vec![with_image(&world, "web", "crashes")];
+    submit(&mut world, id, staged);
+    world.run(120);
+
+    assert_eq!(release(&world, id).phase, Phase::RolledBack);
+    assert_eq!(world.state.files().count(), 0);
+}
+
+#[test]
+fn a_one_off_service_is_waited_for_and_never_rolled_back() {
+    let mut world = with_shop(|spec| {
+        spec.task.restart.condition = skep_proto::spec::RestartCondition::None;
+        "exits".clone_into(&mut spec.task.container.image.name);
+    });
+    let mut spec = shop();
+    spec.members[1].depends_on.clear();
+    let id = start(&mut world, spec);
+    let staged = vec![with_image(&world, "db", "works")];
+    submit(&mut world, id, staged);
+    world.run(30);
+    assert!(release(&world, id).is_open());
+    world.run(40);
+    assert_eq!(release(&world, id).phase, Phase::Succeeded);
+
+    world.set_image("db", "crashes");
+    world.run(60);
+    assert_eq!(image(&world, "db"), "crashes");
 }

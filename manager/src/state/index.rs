@@ -154,7 +154,7 @@ impl State {
     }
 
     fn index_run(&mut self, id: ServiceId, new: Option<&Service>) {
-        if new.is_some_and(|job| skep_proto::run::service_of(&job.spec).is_some()) {
+        if new.is_some_and(|job| super::owners::run_of(&job.spec).is_some()) {
             self.index.runs.insert(id);
         } else {
             self.index.runs.remove(&id);

@@ -29,6 +29,7 @@ mod jobs;
 pub(crate) mod legacy;
 pub(crate) mod listening;
 mod object;
+pub(crate) mod owners;
 mod patch;
 mod placement;
 mod problem;

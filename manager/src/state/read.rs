@@ -11,7 +11,7 @@ use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::{Availability, Node, Role};
-use skep_proto::service::{PreUpdateJob, Service};
+use skep_proto::service::Service;
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -152,14 +152,6 @@ impl State {
             .service_names
             .get(name)
             .and_then(|id| self.services.get(id))
-    }
-
-    /// Returns the service whose pre-update job is `job`.
-    pub(crate) fn updated_after(&self, job: &Service) -> Option<&Arc<Service>> {
-        let name = job.spec.name.strip_suffix(PreUpdateJob::SUFFIX)?;
-        let before = |of: &Service| of.update.as_ref()?.before;
-        let found = self.service_named(name);
-        found.filter(|of| before(of).is_some_and(|before| before.job == job.id))
     }
 
     /// Returns the services that are removed but not yet deleted.

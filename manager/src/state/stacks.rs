@@ -2,10 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use skep_proto::file::FileKind;
 use skep_proto::ids::{RequestId, ServiceId, TokenId};
+use skep_proto::image::RegistryAuth;
+use skep_proto::level::Feature;
+use skep_proto::rollout::{OutcomeState, Until};
 use skep_proto::service::Service;
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
 use skep_proto::time::{ClusterTime, WallTime};
@@ -31,10 +35,39 @@ pub(crate) enum Phase {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Member {
     pub name: String,
-    pub depends_on: Vec<String>,
+    pub depends_on: Vec<Dependency>,
     pub is_migration: bool,
     /// Others depend on it, and none requires it. Its failure is not rolled back with the stack.
     pub is_optional: bool,
+}
+
+/// A service that has to be ready before another one changes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Dependency {
+    pub name: String,
+    pub until: Until,
+    pub is_required: bool,
+}
+
+/// The new spec of a service, which waits for its turn in a release.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Staged {
+    pub id: ServiceId,
+    /// The revision that the spec is based on; `None` for a new service.
+    pub base: Option<u64>,
+    pub spec: Arc<ServiceSpec>,
+    pub login: Option<RegistryAuth>,
+    pub why: String,
+    /// How often a migration runs again after a failure.
+    pub retries: u32,
+    pub retry_delay: Duration,
+}
+
+/// The rollout that has failed a release.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct FailedRollout {
+    pub service: String,
+    pub state: OutcomeState,
 }
 
 /// The version of a service at one moment.
@@ -44,6 +77,8 @@ pub(crate) struct Version {
     pub revision: u64,
     /// A rollback would repeat its work.
     pub runs_once: bool,
+    /// Only before a release: not all of its tasks were running.
+    pub is_failing: bool,
 }
 
 /// By service name.
@@ -79,13 +114,17 @@ pub(crate) struct Release {
     pub requested: ClusterTime,
     /// When its client last renewed the lease, or when it ended.
     pub renewed: ClusterTime,
-    /// Its client has made all changes.
+    /// Its client has handed over all that it is to do.
     pub submitted: bool,
+    /// The number of its [`Staged`] services.
+    pub staged: u32,
+    /// How many of them have their new specs.
+    pub applied: u32,
     /// The stack when its turn began.
     pub before: Versions,
     /// The newest revision of each of the stack's secrets and configs at that time.
     pub files_before: BTreeMap<(FileKind, String), u64>,
-    /// What it asked for.
+    /// What it has asked for so far.
     pub services: Versions,
     /// The revisions with which its rollback has returned services.
     pub restored: BTreeMap<String, u64>,
@@ -93,6 +132,7 @@ pub(crate) struct Release {
     /// The added services that its rollback has left, because they may have data.
     pub kept: Vec<String>,
     pub error: String,
+    pub failure: Option<FailedRollout>,
 }
 
 impl Release {
@@ -103,6 +143,11 @@ impl Release {
     /// A stack has at most one active release.
     pub fn is_active(&self) -> bool {
         self.is_open() && self.phase != Phase::Queued
+    }
+
+    /// Whether all services of a deploy have their new specs.
+    pub fn is_applied(&self) -> bool {
+        self.submitted && self.applied == self.staged
     }
 
     /// Whether it removes its stack.
@@ -129,6 +174,8 @@ pub(crate) enum StackRecord {
     Release(Arc<Release>),
     DeletedRelease(String, RequestId),
     Grant(TokenId, Arc<Grant>),
+    /// With its release and its position there.
+    Staged((RequestId, u32), Arc<Staged>),
 }
 
 /// A change to the records of stacks.
@@ -146,6 +193,8 @@ pub(super) struct StackTables {
     releases: OrdMap<String, Vec<Arc<Release>>>,
     /// The stacks with an open release.
     busy: OrdSet<String>,
+    /// Those of a release go when its result is known.
+    staged: OrdMap<(RequestId, u32), Arc<Staged>>,
     pub(super) grants: OrdMap<TokenId, Arc<Grant>>,
 }
 
@@ -168,6 +217,12 @@ impl State {
 
     pub(crate) fn release_with(&self, stack: &str, id: RequestId) -> Option<&Arc<Release>> {
         self.releases(stack).iter().find(|release| release.id == id)
+    }
+
+    /// Returns the services that a release changes, in their order.
+    pub(crate) fn staged(&self, release: &Release) -> impl Iterator<Item = &Arc<Staged>> {
+        let own = (release.id, 0)..(release.id, release.staged);
+        self.stacks.staged.range(own).map(|(_, staged)| staged)
     }
 
     pub(crate) fn released_stacks(&self) -> impl Iterator<Item = &String> {
@@ -231,7 +286,7 @@ impl State {
     }
 
     /// Whether the last release that names a service has it as a migration.
-    pub(crate) fn is_migration(&self, service: &Service) -> bool {
+    pub(super) fn is_migration(&self, service: &Service) -> bool {
         self.releases_of(service)
             .find_map(|release| release.member(&service.spec.name))
             .is_some_and(|member| member.is_migration)
@@ -253,7 +308,7 @@ impl State {
             if member
                 .depends_on
                 .iter()
-                .any(|needed| needed == name || found.contains(needed))
+                .any(|needed| needed.name == *name || found.contains(&needed.name))
             {
                 found.insert(&member.name);
             }
@@ -298,7 +353,12 @@ impl State {
         let grants = self
             .grants()
             .map(|(token, grant)| StackRecord::Grant(*token, grant.clone()));
-        releases.map(StackRecord::Release).chain(grants)
+        let staged = self.stacks.staged.iter();
+        let staged = staged.map(|(key, staged)| StackRecord::Staged(*key, staged.clone()));
+        releases
+            .map(StackRecord::Release)
+            .chain(grants)
+            .chain(staged)
     }
 
     pub(super) fn change_stacks(&mut self, record: &StackRecord) -> Result<(), ApplyError> {
@@ -306,16 +366,49 @@ impl State {
         match &mut record {
             StackRecord::Release(release) => {
                 self.check_release(release)?;
+                self.touch_shared_networks(release);
                 Arc::make_mut(release).version = self.meta.index;
             }
             StackRecord::Grant(token, _) if self.token(*token).is_none() => {
                 let object = format!("token {token}");
                 return Err(ApplyError::Missing { object });
             }
-            StackRecord::Grant(..) | StackRecord::DeletedRelease(..) => {}
+            StackRecord::Grant(..) | StackRecord::DeletedRelease(..) | StackRecord::Staged(..) => {}
         }
         self.load_stack_record(record);
         Ok(())
+    }
+
+    /// The names that a stack reserves on the networks of others change when a release is submitted, and when it ends.
+    fn touch_shared_networks(&mut self, release: &Release) {
+        let stack = &release.spec.stack;
+        let stage = |release: &Release| {
+            (
+                release.number,
+                release.submitted,
+                release.phase > Phase::Verifying,
+                release.is_open(),
+            )
+        };
+        if !self.has(Feature::Releases)
+            || self
+                .release_with(stack, release.id)
+                .is_none_or(|old| stage(old) == stage(release))
+        {
+            return;
+        }
+
+        let used = self
+            .stack_services(stack)
+            .flat_map(|service| &service.spec.task.networks);
+        let mut shared = BTreeSet::from_iter(used.map(|used| used.network));
+        shared.retain(|id| {
+            self.services_on(*id)
+                .any(|service| stack_of(&service.spec) != Some(stack))
+        });
+        for network in shared {
+            self.touch(network);
+        }
     }
 
     fn check_release(&self, release: &Release) -> Result<(), ApplyError> {
@@ -349,7 +442,18 @@ impl State {
                 self.stacks.grants.insert(token, grant);
                 return;
             }
+            StackRecord::Staged(key, staged) => {
+                self.stacks.staged.insert(key, staged);
+                return;
+            }
         };
+
+        if new.as_ref().is_none_or(|new| new.phase > Phase::Verifying) {
+            let staged = self.stacks.staged.range((id, 0)..=(id, u32::MAX));
+            for key in Vec::from_iter(staged.map(|(key, _)| *key)) {
+                self.stacks.staged.remove(&key);
+            }
+        }
 
         let mut releases = self.stacks.releases.remove(&stack).unwrap_or_default();
         match (releases.iter_mut().find(|release| release.id == id), new) {

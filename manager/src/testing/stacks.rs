@@ -1,13 +1,17 @@
 //! Lets the simulation act as the client of a stack's releases.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use skep_proto::ids::RequestId;
+use skep_proto::spec::ServiceSpec;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire::{ReleaseMember, ReleasePhase};
 
 use crate::record::stacks::{read_member, write_phase};
 use crate::stacks::requests::{self, ClientStep};
 use crate::stacks::{history, rollback};
-use crate::state::stacks::ReleaseSpec;
+use crate::state::stacks::{ReleaseSpec, Staged};
 use crate::state::{Operation, State};
 
 /// The client of one release.
@@ -53,23 +57,39 @@ impl ReleaseClient {
         self.step(state, ClientStep::Renew, now)
     }
 
-    /// Says that all changes have been made, and then that the client has finished.
-    pub fn finish(self, state: &State, now: ClusterTime) -> Option<Operation> {
-        let is_submitted = state.release_with(self.stack, self.id)?.submitted;
-        self.step(
-            state,
-            if is_submitted {
-                ClientStep::Finish("")
-            } else {
-                ClientStep::Submit
-            },
-            now,
-        )
+    /// Hands new specs of existing services to the leader, if the release has its turn and has not done so yet. Each may be
+    /// tried again `retries` times, if it is a migration.
+    pub fn submit(
+        self,
+        state: &State,
+        specs: Vec<ServiceSpec>,
+        retries: u32,
+        now: ClusterTime,
+    ) -> Option<Vec<Operation>> {
+        let release = state.release_with(self.stack, self.id)?;
+        let last = requests::submit(state, release, u32::try_from(specs.len()).ok(), now)?;
+
+        let mut operations = Vec::new();
+        for (position, spec) in (0..).zip(specs) {
+            let old = state.service_named(&spec.name)?;
+            let staged = Staged {
+                id: old.id,
+                base: Some(old.revision),
+                spec: Arc::new(spec),
+                login: None,
+                why: String::new(),
+                retries,
+                retry_delay: Duration::from_secs(1),
+            };
+            operations.push(requests::stage(self.id, position, staged));
+        }
+        operations.push(last);
+        Some(operations)
     }
 
-    /// Says that the deploy has failed.
-    pub fn fail(self, state: &State, now: ClusterTime) -> Option<Operation> {
-        self.step(state, ClientStep::Finish("a dependency failed"), now)
+    /// Leaves, as after SIGINT.
+    pub fn cancel(self, state: &State, now: ClusterTime) -> Option<Operation> {
+        self.step(state, ClientStep::Finish(""), now)
     }
 
     /// Returns the phase of the release, if it is recorded.

@@ -41,7 +41,7 @@ pub(crate) struct Summary {
     pub responses: u32,
     pub errors: u32,
     pub is_unavailable: bool,
-    /// 0 if no check has had a response.
+    /// 0 if it has not been checked, and 504 while no check has had a response.
     pub check_status: u16,
     pub failed_before: bool,
     pub check_failed_before: bool,
@@ -60,7 +60,7 @@ impl Baseline {
         self.requests = errors * 2 > responses;
 
         // Only one task is checked, and it may have gone first.
-        if let Some(best) = records().filter_map(ErrorRecord::check_status).min() {
+        if let Some(best) = records().filter_map(ErrorRecord::check_result).min() {
             self.check = best >= 500;
         }
     }
@@ -118,13 +118,21 @@ impl ErrorRecord {
         Some(self.check_status.load(Relaxed)).filter(|status| *status != 0)
     }
 
+    /// Like [`Self::check_status`], but a task that has responded to no check counts as timed out.
+    fn check_result(&self) -> Option<u16> {
+        let timeout =
+            || (self.checks.lock().count > 0).then_some(StatusCode::GATEWAY_TIMEOUT.as_u16());
+        self.check_status().or_else(timeout)
+    }
+
     pub fn summary(&self) -> Summary {
         let baseline = self.baseline.get().copied().unwrap_or_default();
         Summary {
             responses: self.responses(),
             errors: self.errors(),
-            is_unavailable: self.is_unavailable.load(Relaxed),
-            check_status: self.check_status.load(Relaxed),
+            is_unavailable: self.is_unavailable.load(Relaxed)
+                || self.check_result() != self.check_status() && self.errors() == 0,
+            check_status: self.check_result().unwrap_or(0),
             failed_before: baseline.requests,
             check_failed_before: baseline.check,
         }
@@ -189,7 +197,6 @@ pub(crate) fn check(
         let device = device.map(str::to_owned);
         tokio::spawn(async move {
             let sending = send(&backend, request, device.as_deref());
-            // The manager judges a task that does not respond by the requests of clients.
             let _ = tokio::time::timeout(CHECK_TIMEOUT, sending).await;
 
             let mut checks = backend.sample.errors.checks.lock();
@@ -241,4 +248,26 @@ async fn send(
             .ok()?;
     }
     Some(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_task_is_unavailable_until_it_responds_to_a_check() {
+        let record = ErrorRecord::default();
+        let shown = || {
+            (
+                record.summary().check_status,
+                record.summary().is_unavailable,
+            )
+        };
+        assert_eq!(shown(), (0, false));
+
+        assert!(record.start_check(true));
+        assert_eq!(shown(), (504, true));
+        record.note_check(StatusCode::UNAUTHORIZED);
+        assert_eq!(shown(), (401, false));
+    }
 }

@@ -4,7 +4,7 @@
 //!
 //! Stacks that share a network often have the same short names, such as `db`. A task finds those of its own stack first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use serde::{Deserialize, Serialize};
@@ -43,6 +43,9 @@ struct NetworkRecords {
     /// The records of each stack alone.
     #[serde(default)]
     stacks: BTreeMap<String, NetworkRecords>,
+    /// In the records of a stack: the names that do not lead to another stack.
+    #[serde(default)]
+    reserved: BTreeSet<String>,
 }
 
 /// Returns the scope of a container's resolver: its networks, and last its own ID. That ID selects the stack of a task,
@@ -88,8 +91,11 @@ impl Directory {
         let networks = || scope.iter().filter_map(|id| self.networks.get(id));
         let task = scope.last()?.bits();
         let stack = networks().find_map(|names| names.stack_of.get(&task));
-        let own = networks().filter_map(|names| names.stacks.get(stack?));
-        own.chain(networks()).find_map(|names| names.find(&name))
+        let own = || networks().filter_map(|names| names.stacks.get(stack?));
+
+        let reserved = || own().any(|names| names.reserves(&name)).then_some(&[][..]);
+        let found = own().find_map(|names| names.find(&name)).or_else(reserved);
+        found.or_else(|| networks().find_map(|names| names.find(&name)))
     }
 
     /// Reverse lookup: returns the name of an address, qualified with its network.
@@ -132,7 +138,12 @@ impl NetworkRecords {
             }
         }
         for (stack, (services, endpoints)) in stacks {
-            let own = Self::with(&network.name, &services, &endpoints);
+            let mut own = Self::with(&network.name, &services, &endpoints);
+            own.reserved.extend(
+                services
+                    .iter()
+                    .flat_map(|service| service.reserved_names.iter().cloned()),
+            );
             all.stacks.insert(stack.to_owned(), own);
         }
         all
@@ -192,7 +203,9 @@ impl NetworkRecords {
             .map(|one| one.address)
             .collect();
         let addresses = service.vip.map_or_else(|| live.clone(), |vip| vec![vip]);
-        for name in std::iter::once(&service.name).chain(&service.aliases) {
+        // A removed service has no name, and only tells the stack of its last tasks.
+        let names = std::iter::once(&service.name).chain(&service.aliases);
+        for name in names.filter(|name| !name.is_empty()) {
             let name = name.to_ascii_lowercase();
             // An alias shared by several services resolves to all of them.
             self.addresses
@@ -207,13 +220,18 @@ impl NetworkRecords {
     }
 
     fn find(&self, name: &str) -> Option<&[Ipv4Addr]> {
-        let short = || {
-            let name = name
-                .strip_suffix(self.network.as_str())?
-                .strip_suffix('.')?;
-            self.addresses.get(name)
-        };
+        let short = || self.addresses.get(self.without_network(name)?);
         self.addresses.get(name).or_else(short).map(Vec::as_slice)
+    }
+
+    fn reserves(&self, name: &str) -> bool {
+        let name = self.without_network(name).unwrap_or(name);
+        self.reserved
+            .contains(name.strip_prefix("tasks.").unwrap_or(name))
+    }
+
+    fn without_network<'a>(&self, name: &'a str) -> Option<&'a str> {
+        name.strip_suffix(self.network.as_str())?.strip_suffix('.')
     }
 }
 
@@ -231,6 +249,7 @@ mod tests {
             aliases: vec![alias.to_owned()],
             vip: Some(Ipv4Addr::new(10, 0, 0, number)),
             stack: stack.to_owned(),
+            reserved_names: Vec::new(),
         };
         let endpoint = |&(number, ..): &(u8, &str, &str)| EndpointView {
             task: TaskId::new(number.into()),
@@ -255,6 +274,30 @@ mod tests {
             encrypted: false,
             endpoints: members.iter().map(endpoint).collect(),
             services: members.iter().map(service).collect(),
+        }
+    }
+
+    #[test]
+    fn a_reserved_name_does_not_lead_to_another_stack() {
+        let mut shared = network(100, &[(1, "a", "web"), (2, "b", "db"), (3, "c", "web")]);
+        shared.services[0].reserved_names.push("db".to_owned());
+        let directory = Directory::of(&View {
+            networks: vec![shared],
+            ..View::default()
+        });
+
+        for (task, name, expected) in [
+            (1, "db", 0),
+            (1, "tasks.db.shared", 0),
+            (1, "b_db", 1),
+            (3, "db", 1),
+        ] {
+            let scope = scope_of(TaskId::new(task), vec![NetworkId::new(100)]);
+            assert_eq!(
+                directory.addresses(&scope, name).unwrap().len(),
+                expected,
+                "{task} {name}"
+            );
         }
     }
 

@@ -396,6 +396,7 @@ mod tests {
             aliases: Vec::new(),
             vip: vip.map(at),
             stack: String::new(),
+            reserved_names: Vec::new(),
         };
         let network = NetworkView {
             id: FRONT,

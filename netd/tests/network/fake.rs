@@ -42,6 +42,7 @@ fn view(far_tasks: u8) -> View {
         aliases: Vec::new(),
         vip: Some(Ipv4Addr::new(10, 0, 1, 2)),
         stack: String::new(),
+        reserved_names: Vec::new(),
     };
     let network = NetworkView {
         id: NET,

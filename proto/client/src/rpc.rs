@@ -139,6 +139,7 @@ methods! {
 
     Cluster "skep.v2.Stacks" {
         BEGIN_RELEASE = BeginRelease(wire::BeginReleaseRequest) -> wire::BeginReleaseResponse, request_id;
+        SUBMIT_RELEASE = SubmitRelease(Streamed<wire::PlannedChange>) -> wire::CheckChangesAnswer;
         ADVANCE_RELEASE = AdvanceRelease(wire::AdvanceReleaseRequest) -> wire::Release;
         LIST_RELEASES = ListReleases(wire::ListReleasesRequest) -> wire::ListReleasesResponse;
     }

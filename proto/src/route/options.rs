@@ -337,7 +337,7 @@ impl Header {
     fn parse(text: &str) -> Result<Self, String> {
         let (name, value) = text
             .split_once(':')
-            .ok_or_else(|| format!("expected NAME:VALUE, or NAME: to remove it, not {text:?}"))?;
+            .ok_or("expected NAME:VALUE, or NAME: to remove it")?;
         let name = header_name(name.trim())?;
         let value = HeaderValue::from_bytes(value.trim().as_bytes())
             .map_err(|_| format!("the value of {name} has a line break or a control character"))?;

@@ -120,6 +120,16 @@ impl super::ContainerSpec {
         })
     }
 
+    /// Returns the directories of the node that it may write to, by a bind mount or through a volume that a stack declares.
+    pub fn written_directories(&self) -> impl Iterator<Item = &str> {
+        let volumes = self.written_volumes().map(|(_, volume)| volume);
+        let bound = volumes.filter(|volume| {
+            volume.binds_directory() && volume.labels.contains_key(super::STACK_LABEL)
+        });
+        self.written_paths()
+            .chain(bound.filter_map(|volume| Some(volume.options.get("device")?.as_str())))
+    }
+
     /// Returns the [`Mount::data_path`] of each writable bind mount.
     pub fn written_paths(&self) -> impl Iterator<Item = &str> {
         let written = self.mounts.iter().filter(|mount| !mount.read_only);

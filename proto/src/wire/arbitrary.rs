@@ -368,6 +368,8 @@ impl Generator {
             data: self.option(|draw| crate::assignment::SlotData {
                 keeps_anonymous: draw.0.random(),
                 needs_lease: draw.0.random(),
+                is_only_writer: draw.0.random(),
+                is_new_writer: draw.0.random(),
                 volumes: [(draw.text(), draw.text())].into(),
                 witnesses: draw.list(|draw| (draw.ipv4(), 2377).into()),
             }),
@@ -512,6 +514,7 @@ impl Generator {
                     aliases: draw.list(Self::text),
                     vip: draw.option(Self::ipv4),
                     stack: draw.text(),
+                    reserved_names: draw.list(Self::text),
                 },
             ),
         }

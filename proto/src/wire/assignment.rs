@@ -120,6 +120,8 @@ impl From<&SlotData> for wire::SlotData {
             keeps_anonymous: data.keeps_anonymous,
             volumes: data.volumes.clone(),
             needs_lease: data.needs_lease,
+            is_only_writer: data.is_only_writer,
+            is_new_writer: data.is_new_writer,
             witnesses: data.witnesses.iter().copied().map(Into::into).collect(),
         }
     }
@@ -133,6 +135,8 @@ impl TryFrom<wire::SlotData> for SlotData {
             keeps_anonymous: from.keeps_anonymous,
             volumes: from.volumes,
             needs_lease: from.needs_lease,
+            is_only_writer: from.is_only_writer,
+            is_new_writer: from.is_new_writer,
             witnesses: list(from.witnesses, "witnesses")?,
         })
     }

@@ -158,6 +158,7 @@ impl From<&ServiceView> for wire::ServiceView {
             name: service.name.clone(),
             aliases: service.aliases.clone(),
             stack: service.stack.clone(),
+            reserved_names: service.reserved_names.clone(),
             vip: service.vip.map(|address| address.octets().to_vec()),
         }
     }
@@ -172,6 +173,7 @@ impl TryFrom<wire::ServiceView> for ServiceView {
             name: from.name,
             aliases: from.aliases,
             stack: from.stack,
+            reserved_names: from.reserved_names,
             vip: from.vip.map(|bytes| ipv4(&bytes, "vip")).transpose()?,
         })
     }

@@ -53,14 +53,14 @@ fn shell(cluster: &Cluster, line: &str) -> String {
 }
 
 /// A webhook receiver outside the cluster.
-struct Receiver {
+pub(crate) struct Receiver {
     listener: TcpListener,
-    url: String,
+    pub url: String,
     accepted: Vec<Value>,
 }
 
 impl Receiver {
-    fn new(cluster: &Cluster) -> Self {
+    pub fn new(cluster: &Cluster) -> Self {
         let listener = cluster
             .lab
             .in_network("outside", || TcpListener::bind("0.0.0.0:0"));
@@ -78,7 +78,7 @@ impl Receiver {
     }
 
     /// Responds to a waiting request with `code`, and returns its body.
-    fn serve(&mut self, code: u16) -> Option<Value> {
+    pub fn serve(&mut self, code: u16) -> Option<Value> {
         let (mut stream, _) = self.listener.accept().ok()?;
         let body = read_body(&stream)?;
         write!(

@@ -231,7 +231,7 @@ fn deploys_take_turns_and_only_a_deploy_retries_a_migration() {
     });
     assert!(
         job.history()
-            .ends_with("sha-two failed\nsha-three succeeded\n")
+            .ends_with("sha-two superseded\nsha-three succeeded\n")
     );
 
     // More revisions than a service keeps.
@@ -314,6 +314,28 @@ fn neither_a_cancelled_job_nor_a_hung_migration_blocks_a_stack() {
     job.ends("", "service rm shop_migrate", 0, "");
     job.remove("hold");
     job.ends("two", "stack deploy shop", 0, "");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_leader_finishes_the_release_of_a_killed_job() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let job = Job::small(&cluster);
+    job.ends("one", "stack deploy shop", 0, "");
+    job.write("hold", "");
+    thread::scope(|scope| {
+        scope.spawn(|| job.run("two", "stack deploy shop"));
+        cluster.until("the migration runs", || job.read("log") == "one\ntwo\n");
+        job.kill("KILL", "two");
+    });
+
+    job.remove("hold");
+    cluster.until("the release has ended", || {
+        job.history().ends_with("sha-two succeeded\n")
+    });
+    job.assert_version("sh -c 'echo $V'", "two");
+    let audit = cluster.skep_ok("node-1", "audit --object shop_web");
+    assert!(audit.contains("submit-release"), "{audit}");
 }
 
 #[test]

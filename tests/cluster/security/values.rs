@@ -3,6 +3,7 @@
 use skep_harness::cluster::Cluster;
 
 use crate::SKEP;
+use crate::monitoring::status::Receiver;
 use crate::support::remote_client::RemoteClient;
 
 const ON: &str = "node-1";
@@ -42,6 +43,9 @@ const OUTPUTS: &str = r#"
     skep events --since 10m --until 0s --format '{{json .}} {{json .Labels}}'
     skep audit --format json
     skep status --format json
+    for line in 'command: a "MARK' 'healthcheck: {test: [MARK]}' 'environment: A=MARK' 'environment: ["A=MARK${"]'; do
+        printf 'services:\n  a:\n    image: x\n    %s\n' "$line" | skep stack diff -c - bad
+    done
     skep service ps --no-trunc shop_db line
     for path in services tasks containers/json 'events?since=1&until='$(date +%s); do
         curl -sS --unix-socket /run/skep/docker-ro.sock "http://node/$path"
@@ -58,6 +62,8 @@ fn no_plan_history_or_event_shows_a_value() {
         let ended = cluster.run(ON, &["sh", "-c", &script]);
         ended.out + &ended.err
     };
+    let mut receiver = Receiver::new(&cluster);
+    cluster.skep_ok(ON, &format!("notify add --after 1s team {}", receiver.url));
     let mut shown = run(&format!(
         "cat >/tmp/c.yaml <<'END'\n{STACK}\nEND
          V=1 skep stack deploy -c /tmp/c.yaml shop
@@ -69,6 +75,12 @@ fn no_plan_history_or_event_shows_a_value() {
         run("skep service ps --no-trunc line").contains("cannot run mysql")
     });
     shown += &run(OUTPUTS);
+    let mut notified = String::new();
+    cluster.until("a notification names the failed service", || {
+        notified.extend(receiver.serve(200).map(|message| message.to_string()));
+        notified.contains("cannot run mysql")
+    });
+    shown += &notified;
 
     for named in [
         "~ env URL",

@@ -162,3 +162,37 @@ networks: {proxy: {external: true}}";
         "{compared:?}"
     );
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_name_does_not_reach_another_stack_while_the_own_service_is_absent() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    cluster.skep_ok("node-1", "network create shared");
+    let folder = Folder::new(
+        "x-all: &all {image: skep/hello, networks: [shared], deploy: {update_config: {monitor: 100ms}}}
+services: {app: *all, db: {<<: *all, hostname: pg}}
+networks: {shared: {external: true}}",
+    );
+    for stack in ["prod", "staging"] {
+        cluster.skep_ok(
+            "node-1",
+            &format!("stack deploy -c {} {stack}", folder.file().display()),
+        );
+    }
+    let reaches = |name: &str| {
+        cluster
+            .skep_output(
+                "node-1",
+                &format!("task exec staging_app /hello get http://{name}/"),
+            )
+            .code
+            == 0
+    };
+    assert!(reaches("db") && reaches("pg"));
+
+    cluster.skep_ok("node-1", "service scale staging_db=0");
+    cluster.until("the host name is gone", || !reaches("pg"));
+    cluster.skep_ok("node-1", "service rm staging_db");
+    cluster.until("the service is gone", || !reaches("staging_db"));
+    assert!(!reaches("db") && reaches("prod_db"));
+}

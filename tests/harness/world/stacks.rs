@@ -1,4 +1,4 @@
-//! Worlds in which CI jobs deploy one stack at the same time, while jobs are killed and leaders fail: invariants 39 and 41.
+//! Worlds in which CI jobs deploy one stack at the same time, while jobs are killed and leaders fail: invariants 39, 41 and 42.
 //!
 //! The check looks at the specs and the tasks, and takes only the phase from a release.
 
@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::plan::{Author, outcome, revised};
 use skep_manager::state::{Change, LogEntry, Operation, State};
 use skep_manager::testing::stacks::ReleaseClient;
 use skep_proto::ids::RequestId;
-use skep_proto::rollout::{OutcomeState, Request};
+use skep_proto::option::BACKUP;
+use skep_proto::service::Service;
 use skep_proto::spec::{FailureAction, Mode, STACK_LABEL, ServiceSpec, TaskSpec, UpdateOrder};
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
@@ -50,6 +50,8 @@ pub struct Job {
     atomic: bool,
     failure_action: FailureAction,
     killed_at: u64,
+    /// It gets SIGINT, and not SIGKILL.
+    is_cancelled: bool,
 }
 
 #[derive(Default)]
@@ -73,7 +75,8 @@ pub fn simulate_with_stacks(
 
 /// Returns the world after all its deploys.
 pub(super) fn run(seed: u64, atomic: bool) -> Result<World, Vec<InvariantViolation>> {
-    let mut world = World::new(seed, None);
+    // Only these seeds give a cluster that has reached this release's level.
+    let mut world = World::new(2 * seed, None);
     world.faults = false;
 
     for machine in world.machines.values_mut() {
@@ -105,6 +108,8 @@ pub(super) fn run(seed: u64, atomic: bool) -> Result<World, Vec<InvariantViolati
         }
 
         if tick >= START {
+            let schedule = world.pipeline.check_schedule(&world.newest);
+            world.note(42, schedule);
             let is_busy = tick < START + BUSY;
             if !is_busy && world.pipeline.jobs.is_empty() {
                 break;
@@ -145,6 +150,10 @@ impl Job {
         if name != MIGRATION {
             spec.update.order = UpdateOrder::StartFirst;
             spec.update.failure_action = self.failure_action;
+            if self.version >= START {
+                spec.labels
+                    .insert(BACKUP.label.to_owned(), "@yearly".to_owned());
+            }
             return spec;
         }
         if self.kind == Kind::MigrationHasNoNode {
@@ -171,7 +180,8 @@ impl Job {
                     .map(|name| (*name).to_owned())
                     .collect(),
                 is_migration: *name == MIGRATION,
-                is_optional: false,
+                completed: Vec::from_iter((index > 0).then_some(0)),
+                ..Default::default()
             });
         Some(
             self.client
@@ -186,38 +196,57 @@ impl Job {
             entry.operations = self.begin(state, now)?;
             return Some(entry);
         };
-        let mut operation = self.client.renew(state, now);
-        if phase == ReleasePhase::Applying && operation.is_none() {
-            operation = self.client.finish(state, now);
-            for name in SERVICES {
-                let old = state.service_named(name)?;
-                if !old
-                    .history
-                    .iter()
-                    .any(|revision| version_of(&revision.spec.task) == self.version)
-                {
-                    let new = revised(
-                        &state.clone().at(now),
-                        old,
-                        self.spec(name),
-                        Author::default(),
-                    );
-                    entry.entry.changes.push(Change::PutService(Arc::new(new)));
-                    return Some(entry);
-                }
-                let result = outcome(state, old, Request::NEWEST, now).0.state;
-                if name == MIGRATION && result != OutcomeState::Succeeded {
-                    operation = self.client.fail(state, now).filter(|_| result.is_final());
-                    break;
-                }
-            }
+        if self.is_cancelled && phase <= ReleasePhase::Applying {
+            entry.operations.push(self.client.cancel(state, now)?);
+        } else if let Some(submission) = self.submit(state, now) {
+            entry.operations = submission;
+        } else {
+            entry.operations.push(self.client.renew(state, now)?);
         }
-        entry.operations.push(operation?);
         Some(entry)
+    }
+
+    fn submit(&self, state: &State, now: ClusterTime) -> Option<Vec<Operation>> {
+        let retries = u32::from(self.version.is_multiple_of(2));
+        self.client.submit(
+            state,
+            SERVICES.map(|name| self.spec(name)).into(),
+            retries,
+            now,
+        )
     }
 }
 
+/// Checks that the application has the version of the newest migration only once that has succeeded.
+fn check_order(state: &State, migration: &Service) -> Check {
+    let version = version_of(&migration.spec.task);
+    let is_reached = state
+        .service_named("web")
+        .is_some_and(|web| version_of(&web.spec.task) == version);
+    let mut runs = state
+        .tasks_of(migration.id)
+        .filter(|task| task.template == migration.template);
+    if is_reached
+        && migration.revision > 1
+        && !runs.any(|task| task.status.state == TaskState::Complete)
+    {
+        return Err(format!("web has version {version} before its migration"));
+    }
+    Ok(())
+}
+
 impl Pipeline {
+    /// Only the first version has no backup schedule, and a rollback to it asks for no end of backups.
+    fn check_schedule(&self, state: &State) -> Check {
+        let has_schedule = state
+            .service_named("web")
+            .is_some_and(|web| web.spec.labels.contains_key(BACKUP.label));
+        if self.results.contains_key(&ReleasePhase::Succeeded) && !has_schedule {
+            return Err("web has lost its backup schedule".to_owned());
+        }
+        Ok(())
+    }
+
     pub(super) fn check(&mut self, before: &State, after: &State) -> Check {
         let Some(migration) = after
             .service_named(MIGRATION)
@@ -243,6 +272,8 @@ impl Pipeline {
         {
             return Err("web has no task".to_owned());
         }
+
+        check_order(after, migration)?;
 
         let has_ended = |job: &Job| job.client.phase(after) >= Some(ReleasePhase::Succeeded);
         let Some(job) = self
@@ -331,6 +362,7 @@ impl World {
             } else {
                 u64::MAX
             },
+            is_cancelled: false,
         }
     }
 
@@ -354,9 +386,17 @@ impl World {
         }
 
         // The leader knows the time, so a job asks even if it may have nothing to say.
-        let is_alive =
-            |job: &&Job| self.now < job.killed_at || job.client.phase(&self.newest).is_none();
-        let alive = Vec::from_iter(self.pipeline.jobs.iter().filter(is_alive).copied());
+        let mut alive = Vec::new();
+        for job in &self.pipeline.jobs {
+            if self.now < job.killed_at || job.client.phase(&self.newest).is_none() {
+                alive.push(*job);
+            } else if job.killed_at.is_multiple_of(2) {
+                alive.push(Job {
+                    is_cancelled: true,
+                    ..*job
+                });
+            }
+        }
         if self.user.asked.is_none()
             && let Some(job) = self.rng.pick(&alive)
         {

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::option::VolumeWriters;
-use skep_proto::spec::MountSource;
+use skep_proto::spec::{MountSource, STACK_LABEL};
 use skep_proto::task::{Slot, TaskState};
 
 use super::task::templates::expand_templates;
@@ -67,6 +67,10 @@ pub struct Writer {
     is_stopping: bool,
     /// The services that have written to its data while it did.
     shares_with: BTreeSet<ServiceId>,
+    stack: Option<String>,
+    /// The directories of the node among its data.
+    directories: Vec<PathBuf>,
+    is_only_writer: bool,
 }
 
 impl Writer {
@@ -107,6 +111,9 @@ impl Writer {
             is_sole: VolumeWriters::is_sole(&task),
             is_stopping: task.desired > TaskState::Running,
             shares_with: BTreeSet::new(),
+            stack: container.labels.get(STACK_LABEL).cloned(),
+            directories: container.written_directories().map(PathBuf::from).collect(),
+            is_only_writer: is_only_writer(&task),
         })
     }
 
@@ -138,6 +145,19 @@ impl Writer {
     }
 }
 
+fn is_only_writer(task: &AssignedTask) -> bool {
+    task.data.as_ref().is_some_and(|data| data.is_only_writer)
+}
+
+/// Two paths that must not lead to one directory.
+#[derive(Debug)]
+pub(super) struct Rivalry {
+    pub own: PathBuf,
+    pub other: PathBuf,
+    /// The service that is the only writer of `other`.
+    pub service: String,
+}
+
 /// The tasks on this node whose containers may be writing.
 #[derive(Clone, Debug, Default)]
 pub struct Writers {
@@ -157,6 +177,7 @@ impl Writers {
         for writer in self.known.values_mut() {
             let task = assignment.tasks.get(&writer.id);
             writer.is_stopping = task.is_none_or(|task| task.desired > TaskState::Running);
+            writer.is_only_writer = task.is_some_and(|task| is_only_writer(task));
             writer.is_sole = task.is_some_and(|task| VolumeWriters::is_sole(task));
         }
 
@@ -188,6 +209,29 @@ impl Writers {
         }
         self.insert(writer.clone());
         Ok(())
+    }
+
+    /// Pairs each directory of a new writer with each that an only writer of another stack has under another path.
+    pub(super) fn rivalries(&self, writer: &Writer) -> Vec<Rivalry> {
+        let mut found = Vec::new();
+        for rival in self.known.values().filter(|rival| {
+            rival.is_only_writer && !rival.is_stopping && rival.stack != writer.stack
+        }) {
+            for other in &rival.directories {
+                found.extend(
+                    writer
+                        .directories
+                        .iter()
+                        .filter(|own| *own != other)
+                        .map(|own| Rivalry {
+                            own: own.clone(),
+                            other: other.clone(),
+                            service: rival.service_name.clone(),
+                        }),
+                );
+            }
+        }
+        found
     }
 
     fn insert(&mut self, mut writer: Writer) {

@@ -213,6 +213,7 @@ impl BridgeTable {
                 aliases: [at.aliases.as_slice(), &[task.hostname()]].concat(),
                 vip: None,
                 stack: String::new(),
+                reserved_names: Vec::new(),
             })),
             ..empty_view(it)
         };

@@ -294,7 +294,6 @@ async fn rotate(client: &Client, kind: FileKind, args: RotateArgs) -> anyhow::Re
         rotation: Some(rotation.into()),
         labels: None,
         only_try: false,
-        changing: Vec::new(),
         ..Default::default()
     };
     let response = client.call(rpc::ROTATE_FILE, &message).await?;

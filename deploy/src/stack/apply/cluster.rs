@@ -3,44 +3,16 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context;
-use skep_client::{Client, Code, rpc};
-use skep_proto::ids::{NetworkId, ServiceId};
-use skep_proto::network::{Network, NetworkSpec};
+use skep_client::{Client, rpc};
+use skep_proto::ids::NetworkId;
+use skep_proto::network::Network;
 use skep_proto::service::Service;
-use skep_proto::spec::ServiceSpec;
 use skep_proto::wire;
 
 use super::call::{RejectReason, rejected};
-use super::origin::Origin;
-use super::session::Session;
 use super::stored;
 use crate::stack::desired::{DesiredStack, NAMESPACE};
 use crate::stack::plan::{ExistingObjects, ExistingService};
-
-/// Returns the anonymous volumes that the only replica of a service waits for; none if the token may not list them.
-pub(super) async fn anonymous_data(client: &Client, service: &str) -> anyhow::Result<Vec<String>> {
-    let slot = format!("{service}.1");
-    let is_awaited =
-        |user: &wire::VolumeUser| user.name == slot && user.on_loss() == wire::VolumeLoss::Wait;
-    let listed = match client.query(rpc::LIST_COPIES).await {
-        Err(error) if error.code == Code::PermissionDenied => return Ok(Vec::new()),
-        listed => listed.map_err(rejected)?,
-    };
-    let copies = listed.copies.into_iter();
-    let copies = copies.filter(|copy| copy.is_anonymous && copy.users.iter().any(is_awaited));
-    Ok(copies.map(|copy| copy.name).collect())
-}
-
-/// How an update is applied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ApplyMode {
-    /// Apply the update.
-    Change,
-    /// Apply only changes to the image and its login; secrets and configs keep their content.
-    Look,
-    /// Dry run: only report what would change.
-    Try,
-}
 
 /// Lists the services of one stack, or all services.
 pub async fn services(
@@ -88,7 +60,7 @@ pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
 }
 
 /// Converts a service for planning; `None` if it is being removed.
-pub fn existing_service(entry: wire::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
+fn existing_service(entry: wire::ServiceEntry) -> anyhow::Result<Option<ExistingService>> {
     let service = Service::try_from(entry.service.context("the response has no service")?)?;
     let left = match service.spec.mode.is_job() {
         true => entry.desired > 0 && !service.spec.is_scheduled(),
@@ -100,9 +72,6 @@ pub fn existing_service(entry: wire::ServiceEntry) -> anyhow::Result<Option<Exis
         version: service.version,
         revision: service.revision,
         unsettled: left || service.unfinished().is_some(),
-        canary: service
-            .unfinished()
-            .is_some_and(|update| update.canary_of().is_some()),
         spec: service.spec,
     }))
 }
@@ -156,87 +125,6 @@ fn get(reference: &str) -> wire::GetRequest {
     }
 }
 
-/// Creates a network.
-pub async fn create_network(session: Session<'_>, spec: &NetworkSpec) -> anyhow::Result<NetworkId> {
-    let client = session.client;
-    let message = wire::CreateNetworkRequest {
-        spec: Some(wire::NetworkSpec::from(spec)),
-        ..Default::default()
-    };
-    let response = client
-        .call(rpc::CREATE_NETWORK, &message)
-        .await
-        .map_err(rejected)?;
-    warn(session, &response.warnings);
-    Ok(wire::id(&response.id, "id")?)
-}
-
-/// Creates a service.
-pub async fn create_service(
-    session: Session<'_>,
-    spec: &ServiceSpec,
-    origin: Origin,
-) -> anyhow::Result<ServiceId> {
-    let client = session.client;
-    let message = wire::CreateServiceRequest {
-        keep_platforms: false,
-        registry_auth: origin.auth,
-        no_resolve_image: origin.no_resolve_image,
-        spec: Some(wire::ServiceSpec::from(spec)),
-        by: session.user.to_owned(),
-        why: String::new(),
-        ..Default::default()
-    };
-    let response = client
-        .call(rpc::CREATE_SERVICE, &message)
-        .await
-        .map_err(rejected)?;
-    warn(session, &response.warnings);
-    Ok(wire::id(&response.id, "id")?)
-}
-
-/// Updates the service `old`, or does a dry run.
-pub async fn update_service(
-    session: Session<'_>,
-    old: &ExistingService,
-    spec: &ServiceSpec,
-    origin: Origin,
-    run: ApplyMode,
-) -> anyhow::Result<wire::UpdateServiceAnswer> {
-    let client = session.client;
-    let message = wire::UpdateServiceRequest {
-        client_level: skep_proto::level::KNOWN,
-        registry_auth: origin.auth,
-        no_resolve_image: origin.no_resolve_image,
-        only_try: run == ApplyMode::Try,
-        reference: old.id.to_string(),
-        revision: Some(old.revision),
-        spec: Some(wire::ServiceSpec::from(spec)),
-        by: session.user.to_owned(),
-        newest_files: run == ApplyMode::Change,
-        ..Default::default()
-    };
-    let response = client
-        .call(rpc::UPDATE_SERVICE, &message)
-        .await
-        .map_err(rejected)?;
-    warn(session, &response.warnings);
-    Ok(response)
-}
-
-/// Removes a service.
-pub async fn remove_service(client: &Client, reference: &str) -> anyhow::Result<()> {
-    let message = wire::RemoveServiceRequest {
-        reference: reference.to_owned(),
-        ..Default::default()
-    };
-    client
-        .call(rpc::REMOVE_SERVICE, &message)
-        .await
-        .map_err(rejected)?;
-    Ok(())
-}
-
 /// Whether a standalone container is on a network.
 pub async fn has_containers(client: &Client, id: NetworkId) -> bool {
     let message = wire::GetNetworkRequest {
@@ -258,10 +146,4 @@ pub async fn remove_network(client: &Client, id: NetworkId) -> anyhow::Result<()
         .await
         .map_err(rejected)?;
     Ok(())
-}
-
-fn warn(session: Session<'_>, warnings: &[String]) {
-    for warning in warnings {
-        session.observer.notice(&format!("Warning: {warning}"));
-    }
 }

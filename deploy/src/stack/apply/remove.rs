@@ -82,7 +82,7 @@ async fn objects(session: Session<'_>, stack: &str) -> anyhow::Result<ExistingOb
 
 /// Has the managers remove the services, which they finish even without this client.
 async fn remove_services(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<()> {
-    turn.submit().await?;
+    turn.start_removal().await?;
 
     let mut announced = 0;
     loop {

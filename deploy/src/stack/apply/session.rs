@@ -12,8 +12,6 @@ pub struct Session<'a> {
     pub client: &'a Client,
     /// Receives the progress.
     pub observer: &'a dyn Observer,
-    /// The user to record in the rollout history.
-    pub user: &'a str,
 }
 
 impl Session<'_> {

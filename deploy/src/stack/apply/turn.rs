@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{Either, select};
 use skep_client::{Client, Code, RpcError, rpc};
+use skep_proto::level::{self, Feature, UpgradeNeeded};
 use skep_proto::wire;
 use skep_proto::wire::{ReleasePhase, ReleaseStep};
 
@@ -12,7 +13,7 @@ use super::call::{rejected, result_of_call, result_of_failure};
 use super::options::{DeployOptions, ReleaseOptions};
 use super::session::Session;
 use crate::rollout::RolloutResult;
-use crate::stack::desired::DesiredStack;
+use crate::stack::desired::{Condition, Dependency, DesiredStack};
 
 /// A lease lasts 15 s.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
@@ -25,8 +26,7 @@ const DATA_NOTE: &str =
 pub struct Turn<'a> {
     session: Session<'a>,
     stack: String,
-    /// `None` if no release is recorded.
-    id: Option<Vec<u8>>,
+    id: Vec<u8>,
     number: u64,
     deadline: Option<Instant>,
 }
@@ -42,11 +42,20 @@ pub async fn history(client: &Client, stack: &str) -> anyhow::Result<wire::ListR
         plan_rollback_to: None,
     };
     match client.call(rpc::LIST_RELEASES, &request).await {
-        Err(error) if error.code == Code::PermissionDenied => {
-            Ok(wire::ListReleasesResponse::default())
-        }
+        Err(error) if error.code == Code::PermissionDenied => Ok(wire::ListReleasesResponse {
+            takes_deploys: true,
+            ..Default::default()
+        }),
         history => history.map_err(rejected),
     }
+}
+
+/// A leader of the previous release would leave the services to the client.
+pub(super) fn check_level(history: &wire::ListReleasesResponse) -> anyhow::Result<()> {
+    if history.takes_deploys {
+        return Ok(());
+    }
+    Err(RolloutResult::Refused(UpgradeNeeded(Feature::Releases).to_string()).into())
 }
 
 /// Returns the number of the stack's last release, unless one is under way or has left the stack in doubt.
@@ -55,6 +64,7 @@ pub(super) async fn settled_release(
     stack: &str,
 ) -> anyhow::Result<Option<u64>> {
     let history = history(session.client, stack).await?;
+    check_level(&history)?;
     let last = history.releases.last();
     let is_in_doubt = last.is_some_and(|last| {
         matches!(
@@ -73,8 +83,11 @@ impl<'a> Turn<'a> {
         deadline: Option<Instant>,
     ) -> Self {
         Self {
-            id: Some(id),
-            ..Self::unrecorded(session, stack, deadline)
+            session,
+            stack: stack.to_owned(),
+            id,
+            number: 0,
+            deadline,
         }
     }
 
@@ -93,17 +106,6 @@ impl<'a> Turn<'a> {
         ))
     }
 
-    /// For a deploy that changes nothing.
-    pub(super) fn unrecorded(session: Session<'a>, stack: &str, deadline: Option<Instant>) -> Self {
-        Self {
-            session,
-            stack: stack.to_owned(),
-            id: None,
-            number: 0,
-            deadline,
-        }
-    }
-
     /// Waits until the earlier releases of the stack have ended.
     ///
     /// # Errors
@@ -114,17 +116,29 @@ impl<'a> Turn<'a> {
         options: DeployOptions<'_>,
         release: &ReleaseOptions,
     ) -> anyhow::Result<Self> {
+        check_level(&history(session.client, &desired.stack).await?)?;
         let migrations = desired.migrations();
         let optional = desired.optional_services();
-        let members = desired.services.iter().map(|service| wire::ReleaseMember {
-            name: service.spec.name.clone(),
-            depends_on: service
-                .after
-                .iter()
-                .map(|needed| needed.service.clone())
-                .collect(),
-            is_migration: migrations.contains(&service.spec.name),
-            is_optional: optional.contains(&service.spec.name),
+        let members = desired.services.iter().map(|service| {
+            let positions = |is_listed: fn(&Dependency) -> bool| {
+                let listed = (0..)
+                    .zip(&service.after)
+                    .filter(|(_, needed)| is_listed(needed));
+                listed.map(|(position, _)| position).collect()
+            };
+            wire::ReleaseMember {
+                name: service.spec.name.clone(),
+                depends_on: service
+                    .after
+                    .iter()
+                    .map(|needed| needed.service.clone())
+                    .collect(),
+                is_migration: migrations.contains(&service.spec.name),
+                is_optional: optional.contains(&service.spec.name),
+                healthy: positions(|needed| needed.condition == Condition::Healthy),
+                completed: positions(|needed| needed.condition == Condition::Completed),
+                optional: positions(|needed| !needed.is_required),
+            }
         });
         let timeout = options
             .deadline
@@ -136,6 +150,7 @@ impl<'a> Turn<'a> {
             members: members.collect(),
             atomic: release.asks_for_rollback(),
             prune: options.prune && release.asks_for_rollback(),
+            client_level: level::KNOWN,
             timeout_ms: timeout.map(wire::millis),
             ..Default::default()
         };
@@ -153,8 +168,24 @@ impl<'a> Turn<'a> {
         Ok(turn)
     }
 
-    pub(super) fn is_recorded(&self) -> bool {
-        self.id.is_some()
+    pub(super) fn id(&self) -> Vec<u8> {
+        self.id.clone()
+    }
+
+    /// Waits a little for a change of the release, and returns it.
+    pub(super) async fn next(&self, seen: &wire::Release) -> anyhow::Result<wire::Release> {
+        let request = wire::AdvanceReleaseRequest {
+            stack: self.stack.clone(),
+            release: self.id(),
+            wait_while: seen.phase,
+            seen_version: Some(seen.version),
+            ..Default::default()
+        };
+        self.session
+            .client
+            .call(rpc::ADVANCE_RELEASE, &request)
+            .await
+            .map_err(rejected)
     }
 
     /// Returns the release as it is now.
@@ -177,10 +208,11 @@ impl<'a> Turn<'a> {
     ) -> Result<wire::Release, RpcError> {
         let request = wire::AdvanceReleaseRequest {
             stack: self.stack.clone(),
-            release: self.id.clone().unwrap_or_default(),
+            release: self.id(),
             step: step.into(),
             error: error.chars().take(SUMMARY_LENGTH).collect(),
             wait_while: wait_while.into(),
+            seen_version: None,
         };
         self.session
             .client
@@ -203,7 +235,7 @@ impl<'a> Turn<'a> {
         Ok(release)
     }
 
-    fn is_late(&self) -> bool {
+    pub(super) fn is_late(&self) -> bool {
         self.deadline.is_some_and(|end| Instant::now() >= end)
     }
 
@@ -244,62 +276,45 @@ impl<'a> Turn<'a> {
         loop {
             tokio::time::sleep(RENEWAL_INTERVAL).await;
             // The work itself reports a cluster that does not respond.
-            if self
-                .confirm()
-                .await
-                .is_err_and(|error| result_of_failure(error) == lost())
-            {
+            let release = self.read().await;
+            if release.is_ok_and(|release| {
+                !release.is_submitted && release.phase() != ReleasePhase::Applying
+            }) {
                 return;
             }
         }
     }
 
-    /// Checks the turn before a change: this process may have been suspended.
-    pub(super) async fn confirm(&self) -> anyhow::Result<()> {
-        self.step(ReleaseStep::Unspecified).await
-    }
-
-    /// From here on, the release can succeed without its client.
-    pub(super) async fn submit(&self) -> anyhow::Result<()> {
-        self.step(ReleaseStep::Submit).await
-    }
-
-    async fn step(&self, step: ReleaseStep) -> anyhow::Result<()> {
-        if self.id.is_some() {
-            let release = self
-                .advance(step, "", ReleasePhase::Unspecified)
-                .await
-                .map_err(rejected)?;
-            // After an error, the managers' verdict takes the place of this result.
-            anyhow::ensure!(
-                release.phase() == ReleasePhase::Applying && release.error.is_empty(),
-                lost()
-            );
-        }
+    /// Starts the removal of the stack's services, which goes on without its client.
+    pub(super) async fn start_removal(&self) -> anyhow::Result<()> {
+        let release = self
+            .advance(ReleaseStep::Submit, "", ReleasePhase::Unspecified)
+            .await
+            .map_err(rejected)?;
+        anyhow::ensure!(release.phase() == ReleasePhase::Applying, lost());
         Ok(())
     }
 
-    /// Gives the turn up. The managers treat the release like one whose client is gone.
+    /// Gives the turn up. That stops a deploy which has not reached all services.
     pub async fn cancel(&self) {
-        if self.id.is_some() {
-            // If this fails, the lease expires.
-            drop(
-                self.advance(ReleaseStep::Finish, "", ReleasePhase::Unspecified)
-                    .await,
-            );
-        }
+        // If this fails, the lease expires.
+        drop(
+            self.advance(ReleaseStep::Finish, "", ReleasePhase::Unspecified)
+                .await,
+        );
     }
 
-    /// Hands the release over to the managers with what the client has seen, and returns the result of the deploy.
+    /// Leaves a release that has not ended, with what the client has seen, and returns the result of the deploy.
     pub async fn finish(&self, seen: RolloutResult, atomic: bool) -> RolloutResult {
         use RolloutResult::{Begun, NoAnswer, RolledBack, Superseded, TimedOut};
 
-        if self.id.is_none() || !atomic && matches!(seen, NoAnswer(_)) {
+        // The leader goes on, or the lease expires.
+        if matches!(seen, NoAnswer(_)) {
             return seen;
         }
         let error = match &seen {
             // These do not tell whether the services run.
-            NoAnswer(_) | Superseded(_) => String::new(),
+            Superseded(_) => String::new(),
             TimedOut(_) if !atomic => String::new(),
             _ if seen.code() == 0 => String::new(),
             RolledBack(why) | RolloutResult::Paused(why) | RolloutResult::Stuck(why) => why.clone(),
@@ -311,14 +326,8 @@ impl<'a> Turn<'a> {
         };
 
         let finished = self.advance(ReleaseStep::Finish, &error, wait_while).await;
-        // A service that was ready early may have failed while the client waited for the others.
-        let needs_verdict = if atomic {
-            seen != Begun
-        } else {
-            seen == RolloutResult::Converged
-        };
         match finished {
-            _ if !needs_verdict => seen,
+            _ if !atomic => seen,
             Ok(release) => self
                 .verdict(release, seen)
                 .await

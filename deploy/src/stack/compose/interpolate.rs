@@ -186,7 +186,6 @@ fn scan(
 ) -> (Result<String, ComposeError>, bool) {
     let mut scan = Scan {
         rest: text,
-        whole: text,
         known,
         findings,
         budget,
@@ -199,7 +198,6 @@ fn scan(
 
 struct Scan<'a, 'k> {
     rest: &'a str,
-    whole: &'a str,
     known: Lookup<'k>,
     findings: &'a mut Findings,
     is_malformed: bool,
@@ -222,10 +220,7 @@ impl<'k> Scan<'_, 'k> {
         let reason: String = reason.into();
         ComposeError::new(
             self.at,
-            format!(
-                "\"{}\": {reason}; write $$ for a literal dollar sign",
-                self.whole
-            ),
+            format!("{reason}; write $$ for a literal dollar sign"),
         )
     }
 

@@ -187,12 +187,9 @@ impl Node {
         }
     }
 
-    /// Returns the error for a value of the wrong kind.
+    /// Returns the error for a value of the wrong kind. It does not quote the value, which may hold a password.
     pub fn unlike(&self, path: &str, expected: &str) -> ComposeError {
-        let found = match self.as_text() {
-            Some(text) => format!("\"{text}\""),
-            None => self.kind().to_owned(),
-        };
+        let found = self.kind();
         ComposeError::new(
             &self.at,
             format!("{path}: expected {expected}, found {found}"),

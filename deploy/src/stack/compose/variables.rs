@@ -163,7 +163,7 @@ impl EnvFile<'_> {
             let at = self.at(statement.line);
             let name = statement.name.trim_end();
             if name.is_empty() || name.contains([' ', '\t']) {
-                return Err(bad_name(&at, name));
+                return Err(ComposeError::new(&at, env_file::invalid_name(name)));
             }
             self.budget
                 .charge(&at, VALUE + name.len() + value.map_or(0, str::len))?;
@@ -260,11 +260,4 @@ fn requires(line: &str) -> bool {
         let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
         rest.len() < text.len() && rest.strip_prefix(':').unwrap_or(rest).starts_with('?')
     })
-}
-
-fn bad_name(at: &SourceLocation, name: &str) -> ComposeError {
-    ComposeError::new(
-        at,
-        format!("\"{name}\" is not a valid variable name; write NAME=VALUE"),
-    )
 }

@@ -211,11 +211,8 @@ fn health(fields: &Fields<'_>) -> Result<Option<HealthCheck>, ComposeError> {
                     "expected CMD before a program, or CMD-SHELL before a command line",
                 ));
             }
-            (other, _) => {
-                let reason = format!(
-                    "a list must begin with NONE, CMD or CMD-SHELL, this one begins with \"{other}\""
-                );
-                return Err(check.wrong_at("test", reason));
+            _ => {
+                return Err(check.wrong_at("test", "a list must begin with NONE, CMD or CMD-SHELL"));
             }
         }),
     };

@@ -1,4 +1,4 @@
-//! Builds the changes of secrets and configs that a dry run applies too.
+//! Builds the changes of secrets and configs that a deploy makes too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,7 +8,10 @@ use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::validate;
 use tonic::Status;
 
-use super::{RotateOptions, check_no_held_update, fits, readable, renewed, revision};
+use super::{
+    RotateOptions, behind, check_no_held_update, check_rotation, check_user_templates, fits,
+    readable, renewed, revision, rolled,
+};
 use crate::access::Access;
 use crate::api::rollout::RunMode;
 use crate::api::{Control, routes};
@@ -54,32 +57,54 @@ impl Control {
             content: Some(content),
         })
     }
+
+    /// Checks the content and labels that a deploy has for `file`. The services in `changing` need not fit them.
+    pub(in crate::api) async fn file_renewal(
+        &self,
+        state: &State,
+        file: &File,
+        spec: FileSpec,
+        content: Content,
+        changing: Vec<ServiceId>,
+    ) -> Result<Renewal, Status> {
+        let is_same = state.content(file.id, file.newest()) == Some(&content);
+        let is_labelled = spec.labels == file.spec.labels;
+        let request = RotateOptions {
+            request: RequestId::new(0),
+            kind: file.id.kind(),
+            reference: spec.name,
+            content,
+            rotation: Rotation::Rolling,
+            labels: Some(spec.labels),
+            run: RunMode::Try,
+            changing,
+        };
+        check_rotation(state, &file.spec, &request)?;
+        check_user_templates(state, file.id, &request)?;
+        check_no_held_update(state, file.id, &request)?;
+
+        let behind = if is_same {
+            behind(state, file.id, &request)
+        } else {
+            routes::secrets::check(state, file, &request.content, &request.changing)?;
+            self.check_backup_password(state, file, &request.content)
+                .await?;
+            rolled(state, file.id, &request)
+                .map(|service| service.id)
+                .collect()
+        };
+        Ok(Renewal {
+            change: (!is_same || !is_labelled).then(|| renewed(state, file, &request, is_same)),
+            behind,
+        })
+    }
 }
 
-/// Returns the change with which a deploy rotates `file`, if no update of a service stands against it.
-pub(in crate::api) fn rolling_renewal(
-    state: &State,
-    file: &File,
-    spec: FileSpec,
-    content: Content,
-    changing: Vec<ServiceId>,
-) -> Result<Change, Status> {
-    Access::current(state)?.check_owner(&spec.name, &file.spec.labels)?;
-    fits(file.id.kind(), &file.spec.name, &content)?;
-    let same = state.content(file.id, file.newest()) == Some(&content);
-    let request = RotateOptions {
-        request: RequestId::new(0),
-        kind: file.id.kind(),
-        reference: spec.name,
-        content,
-        rotation: Rotation::Rolling,
-        labels: Some(spec.labels),
-        run: RunMode::Try,
-        changing,
-        only_stores: true,
-    };
-    check_no_held_update(state, file.id, &request)?;
-    Ok(renewed(state, file, &request, same))
+/// What a deploy does to an existing secret or config.
+pub(in crate::api) struct Renewal {
+    pub change: Option<Change>,
+    /// The services that need new tasks only for its newest content.
+    pub behind: Vec<ServiceId>,
 }
 
 /// Returns the sorted names of the services that a change of `file` affects.

@@ -3,10 +3,11 @@
 use skep_proto::task::TaskState;
 
 use super::Step;
-use crate::backups::{Outcome, drill};
+use crate::backups::Outcome;
 use crate::decision::{BackupCall, BackupOutput};
 use crate::plan::attempt;
 use crate::state::backups::{DumpStage, Restore};
+use crate::state::owners::restore_job;
 
 impl Step<'_> {
     pub(super) fn next_stage(&self) -> Restore {
@@ -19,7 +20,7 @@ impl Step<'_> {
 
     pub(super) fn load(&mut self, stage: DumpStage) -> Option<Restore> {
         let state = self.state;
-        let id = drill::loader_id(self.id, stage);
+        let id = restore_job(self.id, Some(stage));
         if matches!(stage, DumpStage::Stopping | DumpStage::Finishing) {
             return match state.service(id) {
                 Some(_) => self.remove_service(id),

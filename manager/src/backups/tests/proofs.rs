@@ -4,6 +4,7 @@ use super::*;
 use crate::backups::catalog::Listing;
 use crate::backups::{check, proof};
 use crate::state::BackupChange;
+use crate::state::owners::restore_job;
 
 fn check_call(world: &World) -> BackupCall {
     BackupCall::Check(world.state.backup_check().unwrap().number)
@@ -38,7 +39,7 @@ fn complete_drill(world: &mut World) {
     fetched(world);
     let task = world
         .state
-        .tasks_of(drill::service_id(RESTORE))
+        .tasks_of(restore_job(RESTORE, None))
         .next()
         .unwrap()
         .id;

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::state::backups::DumpStage;
+use crate::state::owners::restore_job;
 
 fn plan_from(world: &World, service: &str, snapshot: &Snapshot) -> Result<Restore, String> {
     let request = switch::Request {
@@ -64,7 +65,7 @@ fn a_service_is_switched_only_after_its_dump_is_loaded_and_the_loader_is_gone() 
             elect_from_snapshot(&mut world);
             // The time of the load must not count against the start of the next task.
             world.run(600);
-            let loader = drill::loader_id(RESTORE, stage);
+            let loader = restore_job(RESTORE, Some(stage));
             let call = BackupCall::Load(RESTORE, world.state.tasks_of(loader).next().unwrap().id);
             let succeeds = failing != Some(stage);
             let result = succeeds
@@ -112,7 +113,7 @@ fn the_users_check_runs_on_the_loaded_data_of_a_restore() {
         (DumpStage::Verifying, Some(check)),
     ] {
         world.run(10);
-        let loader = drill::loader_id(RESTORE, stage);
+        let loader = restore_job(RESTORE, Some(stage));
         let container = &world.state.service(loader).unwrap().spec.task.container;
         assert_eq!(container.health.as_ref().unwrap().test, expected);
 

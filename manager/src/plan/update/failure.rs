@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use skep_proto::level::Feature;
 use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service, Update, UpdateState};
-use skep_proto::spec::FailureAction;
+use skep_proto::spec::{FailureAction, RestartCondition};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
@@ -223,7 +223,9 @@ pub(super) fn stop(
         FailureAction::Pause => false,
         FailureAction::Rollback => true,
         // The earlier version of a migration would run again.
-        FailureAction::Auto => draft.state.has(Feature::Rollbacks) && !service.spec.runs_once(),
+        FailureAction::Auto => {
+            draft.state.has(Feature::Rollbacks) && !repeats_work(&draft.state, service, update)
+        }
     };
     if !goes_back {
         pause(draft, service, update, reason);
@@ -320,4 +322,29 @@ fn roll_back(
     let fits = revise::check_size(draft.base, &new);
     let back = fits.and_then(|()| draft.attempt(Change::PutService(Arc::new(new))));
     back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))
+}
+
+/// Whether a rollback would run again what has run to its end, such as an earlier migration.
+fn repeats_work(state: &State, service: &Service, update: &Update) -> bool {
+    let target = service
+        .kept(update.from)
+        .map(|revision| &revision.spec.task);
+    let target = target.filter(|target| target.restart.condition != RestartCondition::Any);
+    let is_of_target = |task: &&Arc<Task>| {
+        target.is_some() && service.templates.get(&task.template).map(AsRef::as_ref) == target
+    };
+    let last = state
+        .tasks_of(service.id)
+        .filter(is_of_target)
+        .max_by_key(|task| task.created);
+
+    // A server may also exit with 0 when it is told to stop.
+    let has_completed = last.is_some_and(|task| {
+        let times = state.times(task.id);
+        task.status.state == TaskState::Complete
+            && times
+                .stopping
+                .is_none_or(|stopping| Some(stopping) >= times.ended)
+    });
+    service.spec.runs_once() || has_completed
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use skep_proto::file::{FileId, FileKind};
+use skep_proto::network::Predefined;
 use skep_proto::option::{ROUTE, SEPARATOR};
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{PLATFORM_LABEL, STACK_IMAGE_LABEL, ServiceSpec, TaskSpec};
@@ -77,6 +78,18 @@ pub(crate) fn with_version(
     let mut spec = current.clone();
     spec.task.clone_from(&earlier.task);
     rebind(state, &mut spec.task);
+    if spec.task.networks.len() < earlier.task.networks.len() {
+        // Its networks of today have taken the place of the removed one.
+        let networks = &mut spec.task.networks;
+        let later = current.task.networks.iter().filter(|used| {
+            !earlier
+                .task
+                .networks
+                .iter()
+                .any(|old| old.network == used.network)
+        });
+        networks.extend(later.cloned());
+    }
     if spec.ports != earlier.ports {
         // Not every endpoint mode can have every port.
         spec.ports.clone_from(&earlier.ports);
@@ -120,8 +133,12 @@ fn reach_as_before(spec: &mut ServiceSpec, earlier: &ServiceSpec) {
     }
 }
 
-/// Replaces each secret and config that has been removed by the one that has its name now.
+/// Replaces each secret and config that has been removed by the one that has its name now, and leaves removed networks out.
 pub(crate) fn rebind(state: &State, task: &mut TaskSpec) {
+    task.networks.retain(|used| {
+        state.network(used.network).is_some() || Predefined::of(used.network).is_some()
+    });
+
     let successor = |id: FileId, kind, name: &str| {
         let file = state
             .file_named(kind, name)

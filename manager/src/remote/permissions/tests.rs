@@ -69,6 +69,8 @@ fn each_role_is_limited_to_its_rpcs() {
         "BeginRelease",
         "ListReleases",
         "ChangeRollout",
+        "CheckChanges",
+        "SubmitRelease",
         "GetNetwork",
         "GetService",
         "GetTask",

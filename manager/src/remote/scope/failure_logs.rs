@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::Bearer;
 use crate::rpc::{limits, resolve};
+use crate::state::owners::Owner;
 
 /// Lines from the end of each log: enough for a stack trace, and too few to go through what a task has served.
 const MAX_LINES: u64 = 100;
@@ -27,10 +28,7 @@ impl Bearer<'_> {
     fn covers(&self, service: &Service) -> bool {
         let is_named = |service: &Service| self.bounds.services.contains(&service.spec.name);
         is_named(service)
-            || self
-                .state
-                .updated_after(service)
-                .is_some_and(|of| is_named(of))
+            || matches!(self.state.owner(service), Some(Owner::Update(id)) if self.state.service(id).is_some_and(|of| is_named(of)))
     }
 
     /// Like [`Self::service`]. A token that may read the output of a failed job also has to find its tasks.

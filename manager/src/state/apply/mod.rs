@@ -227,7 +227,7 @@ impl State {
     }
 
     /// Bumps the revision of `network` after a change to its view.
-    fn touch(&mut self, network: NetworkId) {
+    pub(super) fn touch(&mut self, network: NetworkId) {
         if self.networks.contains_key(&network) {
             self.revisions.insert(network, self.meta.index);
         }

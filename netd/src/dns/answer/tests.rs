@@ -41,6 +41,7 @@ fn directory(tasks: u128) -> Directory {
         aliases: vec!["www".to_owned()],
         vip: Some(Ipv4Addr::new(10, 0, 1, 2)),
         stack: String::new(),
+        reserved_names: Vec::new(),
     };
     let network = NetworkView {
         id: NET,

@@ -67,6 +67,7 @@ impl Node {
             aliases: Vec::new(),
             vip: Some(VIP),
             stack: String::new(),
+            reserved_names: Vec::new(),
         };
         let network = NetworkView {
             id: NET,

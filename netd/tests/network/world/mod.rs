@@ -234,6 +234,7 @@ impl World {
             aliases: vec!["www".to_owned()],
             vip: (!ingress).then_some(VIP),
             stack: String::new(),
+            reserved_names: Vec::new(),
         };
         self.view.networks.push(NetworkView {
             id,

@@ -269,7 +269,7 @@ fn execs(swarm: &Swarm) {
     shows(
         swarm,
         &format!("docker {events} | grep -c -e hunter2 -e 'exec_die.*exitCode=7'"),
-        "3",
+        "1",
     );
     let seen = swarm.on(WORKER, &format!("discover {events}"));
     assert!(

@@ -1,14 +1,34 @@
 //! Holds a task back while its predecessor still writes to its data. [`crate::agent::writers`] decides.
 
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+use std::time::Duration;
+
 use skep_netd::Kernel;
 use skep_proto::task::{TaskState, TaskStatus};
+use tokio::task::spawn_blocking;
 
 use super::{Driver, TaskAssignment, TaskRuntime};
 use crate::agent::step::{Mounts, Stage};
-use crate::agent::writers::Writer;
+use crate::agent::writers::{Rivalry, Writer};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{} is the directory {}, whose only writer is {} of another stack; use another directory, mount it read-only, or set \
+     x-skep.volume_writers: many if both may write at once",
+    .0.own.display(), .0.other.display(), .0.service
+)]
+struct SecondWriter(Rivalry);
+
+fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let identity = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+    identity(one).is_some_and(|own| identity(other) == Some(own))
+}
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
-    /// Waits until the task may mount its data. Returns `false` if its assignment changes first.
+    /// Waits until the task may mount its data. Returns `false` if its assignment changes first, or it is rejected.
     pub(super) async fn wait_for_other_writers(&mut self, order: &TaskAssignment) -> bool {
         let Some(writer) = Writer::of(&order.task) else {
             return true;
@@ -23,7 +43,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 false
             });
             let Err(message) = admitted else {
-                return true;
+                return self.has_no_rival(order, &writer).await;
             };
 
             let status = TaskStatus {
@@ -37,6 +57,34 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 _ = changes.changed() => {}
             }
         }
+    }
+
+    /// Rejects a task that a symbolic link would make the second writer of another stack's directory.
+    async fn has_no_rival(&mut self, order: &TaskAssignment, writer: &Writer) -> bool {
+        if !order
+            .task
+            .data
+            .as_ref()
+            .is_some_and(|data| data.is_new_writer)
+        {
+            return true;
+        }
+        let rivalries = self.tools.writers.borrow().rivalries(writer);
+        if rivalries.is_empty() {
+            return true;
+        }
+
+        let search = spawn_blocking(|| {
+            rivalries
+                .into_iter()
+                .find(|pair| is_same_directory(&pair.own, &pair.other))
+        });
+        // A share that hangs must not hold up a task that does not use it.
+        let Ok(Ok(Some(pair))) = tokio::time::timeout(LOOKUP_TIMEOUT, search).await else {
+            return true;
+        };
+        self.could_not_begin(&SecondWriter(pair)).await;
+        false
     }
 
     /// Lets the successor start once no process of this task is left. The first attempt to unmount makes sure of that.

@@ -85,7 +85,6 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
         only_try: args.plan,
         canary: args.canary,
         before,
-        newest_files: false,
         ..Default::default()
     };
     let response = client.call(rpc::UPDATE_SERVICE, &message).await?;

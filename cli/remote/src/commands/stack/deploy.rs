@@ -9,7 +9,7 @@ use skep_deploy::stack::apply::{
     self, DeployOptions, ImageOptions, ReleaseOptions, ResolveImage, Session, Turn,
     result_of_failure,
 };
-use skep_deploy::stack::{DesiredStack, Plan, Project, ServiceBuild};
+use skep_deploy::stack::{DesiredStack, Plan, Project, ServiceBuild, Step};
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
@@ -19,7 +19,6 @@ use super::{build, cancel, files, hints, rebuild};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
-use crate::commands::user::current_user;
 use crate::commands::watch::args::OutputArg;
 use crate::commands::{deadline, route};
 use crate::endpoint::TargetOptions;
@@ -87,7 +86,6 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         let session = Session {
             client: &client,
             observer: &progress,
-            user: &current_user(),
         };
         let deploying =
             build_and_release(&client, session, &args, wanted, builds, options, &release);
@@ -229,8 +227,6 @@ async fn show_plan(
     args: DiffArgs,
     mode: PreviewMode,
 ) -> anyhow::Result<ExitCode> {
-    let images = image_options(&args.origin);
-
     let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let preview = match files::preview(&args.files, args.stack.as_deref()) {
@@ -256,26 +252,28 @@ async fn show_plan(
         let session = Session {
             client: &client,
             observer: &progress,
-            user: &current_user(),
         };
-        // The check resolves the tags of all services or of none, and an image that is to be built may not exist yet.
-        let checked = built.is_empty().then_some(images);
-        let mut plan = match apply::compare(session, &wanted, prunes_first, checked)
+        let images = ImageOptions {
+            unbuilt: &built,
+            ..image_options(&args.origin)
+        };
+        let plan = match apply::compare(session, &wanted, prunes_first, images)
             .await
             .map_err(result_of_failure)
         {
             Err(RolloutResult::Refused(why)) if mode == PreviewMode::Diff => {
-                let plan = apply::compare(session, &wanted, prunes_first, None).await?;
+                let unresolved = ImageOptions {
+                    resolve: ResolveImage::Never,
+                    logins: None,
+                    ..images
+                };
+                let plan = apply::compare(session, &wanted, prunes_first, unresolved).await?;
                 output::notice(&format!("Warning: a deploy would be refused now: {why}"));
                 plan
             }
             plan => plan?,
         };
-        let mut lines = lines(&plan, args.prune, &names(&client, &plan).await?);
-        plan.services
-            .retain(|step| !built.contains(&step.wanted.spec.name));
-        add_image_changes(session, &plan, images, mode, &mut lines).await?;
-        anyhow::Ok(lines)
+        anyhow::Ok(lines(&plan, args.prune, &names(&client, &plan).await?))
     };
     let lines = match differing.await {
         Ok(lines) => lines,
@@ -313,50 +311,12 @@ async fn built_services(
     Ok(built.map(|(key, _)| format!("{stack}_{key}")).collect())
 }
 
-async fn add_image_changes(
-    session: Session<'_>,
-    plan: &Plan,
-    images: ImageOptions<'_>,
-    mode: PreviewMode,
-    lines: &mut Vec<String>,
-) -> anyhow::Result<()> {
-    match apply::image_changes(session, plan, images)
-        .await
-        .map_err(result_of_failure)
-    {
-        Err(RolloutResult::Refused(why)) if mode == PreviewMode::Diff => {
-            output::notice(&format!("Warning: a deploy would be refused now: {why}"));
-        }
-        changes => {
-            for (old, new) in changes? {
-                add_image_change(lines, old, &new);
-            }
-        }
-    }
-    Ok(())
-}
-
-fn add_image_change(lines: &mut Vec<String>, old: &ServiceSpec, new: &ServiceSpec) {
-    let heading = format!("~ service {}", new.name);
-    if !lines.contains(&heading) {
-        lines.push(heading.clone());
-    }
-    let below = lines.iter().take_while(|line| **line != heading).count() + 1;
-    // The networks are unchanged, so their names are not needed.
-    let differences = differences(old, new, &NetworkNames::default());
-    lines.splice(
-        below..below,
-        differences.iter().map(|line| format!("    {line}")),
-    );
-}
-
 /// Runs `skep stack rm`.
 pub(crate) async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let session = Session {
         client,
         observer: &progress,
-        user: &current_user(),
     };
     for_each(&args.stacks, |stack| async move {
         route::warn_of_stack_removal(client, &stack, &[]).await;
@@ -376,6 +336,7 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
             true => Some(&login::of_image),
             false => None,
         },
+        unbuilt: &[],
     }
 }
 
@@ -421,13 +382,22 @@ fn summary(end: &RolloutResult) -> String {
 
 /// Fetches the network names of the services that change.
 async fn names(client: &Client, plan: &Plan) -> anyhow::Result<NetworkNames> {
-    let changing = plan.services.iter().filter(|step| !step.same);
+    let changing = plan.services.iter().filter(|step| is_shown(step));
     let mut specs = Vec::new();
     for (step, present) in changing.filter_map(|step| Some((step, step.present.as_ref()?))) {
         specs.push(ServiceSpec::clone(&present.spec));
         specs.extend(plan.bind(&step.wanted, Some(present)));
     }
     NetworkNames::of(client, &specs).await
+}
+
+/// A new content has a line of its own.
+fn is_shown(step: &Step) -> bool {
+    !step.same
+        || step
+            .effect
+            .as_ref()
+            .is_some_and(|effect| !effect.is_only_rotated)
 }
 
 /// Formats the planned changes.
@@ -443,7 +413,7 @@ fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
             false => format!("+ {kind} {name}"),
         });
     }
-    for step in plan.services.iter().filter(|step| !step.same) {
+    for step in plan.services.iter().filter(|step| is_shown(step)) {
         let name = &step.wanted.spec.name;
         let Some(present) = &step.present else {
             let image = &step.wanted.spec.task.container.image;
@@ -452,11 +422,20 @@ fn lines(plan: &Plan, prune: bool, names: &NetworkNames) -> Vec<String> {
         };
         lines.push(format!("~ service {name}"));
         match plan.bind(&step.wanted, Some(present)) {
-            Some(spec) => {
+            Some(mut spec) => {
+                let is_same_name =
+                    spec.task.container.image.name == present.spec.task.container.image.name;
+                if let Some(effect) = step.effect.as_ref().filter(|_| is_same_name) {
+                    spec.task.container.image.clone_from(&effect.image);
+                    spec.task.platforms.clone_from(&effect.platforms);
+                }
                 let differences = differences(&present.spec, &spec, names);
                 lines.extend(differences.iter().map(|line| format!("    {line}")));
             }
             None => lines.push("    a network, secret or config that will be created".to_owned()),
+        }
+        if step.effect.as_ref().is_some_and(|effect| effect.runs_again) {
+            lines.push("    runs again".to_owned());
         }
     }
     if prune {

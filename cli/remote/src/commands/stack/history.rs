@@ -20,7 +20,6 @@ use crate::commands::client::Client;
 use crate::commands::deadline;
 use crate::commands::rows::{ago, time};
 use crate::commands::service::{NetworkNames, differences};
-use crate::commands::user::current_user;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
 
@@ -122,7 +121,6 @@ pub(super) async fn roll_back(to: &TargetOptions, args: RollbackArgs) -> anyhow:
         let session = Session {
             client: &client,
             observer: &progress,
-            user: &current_user(),
         };
         apply::roll_back(
             session,

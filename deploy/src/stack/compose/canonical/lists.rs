@@ -12,7 +12,7 @@ pub fn words(node: Node, path: &str) -> Result<Node, ComposeError> {
     let words = shlex::split(text).ok_or_else(|| {
         ComposeError::new(
             &node.at,
-            format!("{path}: \"{text}\" has an unterminated quote"),
+            format!("{path}: the command has an unterminated quote, perhaps in a variable; write it as a list of words"),
         )
     })?;
     Ok(Node::texts(&node.at, words))

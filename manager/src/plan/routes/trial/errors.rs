@@ -95,5 +95,9 @@ fn fault(service: &Service, all: &[Responses]) -> Option<String> {
         .iter()
         .filter_map(|responses| responses.check_status)
         .min()?;
-    (best >= 500).then(|| format!("responds to a request of its route with {best}"))
+    match best {
+        ..500 => None,
+        504 => Some("lets a request of its route time out".to_owned()),
+        _ => Some(format!("responds to a request of its route with {best}")),
+    }
 }

@@ -95,34 +95,80 @@ fn a_token_sees_only_the_networks_of_its_services() {
     }
 }
 
+/// Returns what is passed on of a submission with one change, by a token for the service `old`.
+fn submitted(
+    old: &ServiceSpec,
+    change: wire::planned_change::Change,
+) -> Result<wire::PlannedChange, Status> {
+    let mut state = State::default();
+    let entry = Entry {
+        changes: vec![Change::PutService(Arc::new(crate::builders::service(
+            WEB,
+            old.clone(),
+        )))],
+        ..Entry::default()
+    };
+    assert!(state.apply(1, &entry).is_fully_applied());
+    let bearer = Bearer {
+        name: "ci",
+        bounds: &bounds(),
+        state: &state,
+    };
+    message(&bearer.submission(&framed(&wire::PlannedChange {
+        change: Some(change),
+    }))?)
+}
+
 #[test]
-fn only_a_job_may_be_made_to_run_once() {
-    for (mode, force, is_allowed) in [
-        (Mode::GlobalJob, 0, true),
-        (Mode::GlobalJob, 1, true),
-        (Mode::Global, 0, false),
-        (Mode::Global, 1, false),
-    ] {
+fn a_submission_changes_only_what_the_token_may_and_makes_only_a_job_run_once() {
+    use wire::planned_change::Change::{File, Network, RemoveService, Service};
+
+    for (mode, is_job) in [(Mode::GlobalJob, true), (Mode::Global, false)] {
         let mut old = ServiceSpec {
             mode,
             ..spec("web", "r.io/web:2")
         };
         old.labels
             .insert(skep_proto::spec::STACK_LABEL.to_owned(), "shop".to_owned());
-        let mut new = old.to_run_once();
-        new.task.force = force;
-
-        let state = State::default();
-        let bearer = Bearer {
-            name: "ci",
-            bounds: &bounds(),
-            state: &state,
+        let migration = |spec: &ServiceSpec| {
+            Service(Box::new(wire::PlannedService {
+                spec: Some(spec.into()),
+                migration: Some(Default::default()),
+                ..Default::default()
+            }))
         };
-        let base = bearer.comparable(&crate::builders::service(WEB, old), &mut new);
+
         assert_eq!(
-            check_update(&bounds(), &base, &new).is_ok(),
-            is_allowed,
-            "{mode:?} {force}"
+            submitted(&old, migration(&old.to_run_once())).is_ok(),
+            is_job
         );
+        let Some(Service(passed)) = submitted(&old, migration(&old)).unwrap().change else {
+            panic!("no service");
+        };
+        assert_eq!(
+            (
+                passed.migration.is_some(),
+                passed.keeps_files,
+                passed.revision
+            ),
+            (is_job, true, Some(1))
+        );
+
+        let mut edited = old.clone();
+        edited.task.container.env.push("A=1".to_owned());
+        let others = [
+            File(Default::default()),
+            Network(Default::default()),
+            RemoveService(Vec::new()),
+        ];
+        for refused in others
+            .into_iter()
+            .chain([migration(&edited), migration(&spec("db", "r.io/web:2"))])
+        {
+            assert_eq!(
+                submitted(&old, refused).unwrap_err().code(),
+                tonic::Code::PermissionDenied
+            );
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
-use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL, service_of};
+use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL};
 use skep_proto::service::Service;
 use skep_proto::spec::{LogDriver, Mount, MountSource, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
@@ -15,7 +15,8 @@ use skep_proto::time::WallTime;
 use crate::decision::{Decisions, Observations, entry_with_change};
 use crate::plan::job_before;
 use crate::plan::runs::WRITES_LABEL;
-use crate::state::{Change, State, slot_volumes};
+use crate::state::owners::run_of;
+use crate::state::{State, slot_volumes};
 
 /// For how long `service ps` shows how a detached run has ended. Its output outlives it.
 const DETACHED_KEPT: Duration = Duration::from_secs(60);
@@ -210,14 +211,9 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
             None => {}
             Some(at) if at > observed.wall => decisions.wake_at_wall(at, observed),
             Some(_) => {
-                let removed = Service {
-                    removed: Some(observed.now),
-                    ..Service::clone(job)
-                };
-                decisions.propose(
-                    "runs",
-                    entry_with_change(Change::PutService(Arc::new(removed))),
-                );
+                for change in super::removal(state, job, observed.now) {
+                    decisions.propose("runs", entry_with_change(change));
+                }
             }
         }
     }
@@ -230,7 +226,7 @@ fn removal_time(state: &State, job: &Service) -> Option<WallTime> {
                 .saturating_add(delay.as_secs().saturating_mul(1000)),
         )
     };
-    let service = state.service(service_of(&job.spec)?);
+    let service = state.service(run_of(&job.spec)?);
     if service.is_none_or(|service| service.removed.is_some()) {
         return Some(WallTime::default());
     }
@@ -263,7 +259,7 @@ mod tests {
     use super::*;
     use crate::builders;
     use crate::plan::runs::wait_reason;
-    use crate::state::Entry;
+    use crate::state::{Change, Entry};
 
     fn database() -> ServiceSpec {
         ServiceSpec::new("db", TaskSpec::new(ContainerSpec::new("postgres")))
