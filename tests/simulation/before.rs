@@ -279,10 +279,7 @@ fn a_network_used_only_by_finished_jobs_and_tasks_can_be_removed() {
     bench.put(Change::PutService(job));
     assert!(bench.settle().looked.is_some(), "nothing is left undone");
     let back = rolled_back(&bench.state, &bench.service(), None, Author::default()).unwrap();
-    assert!(
-        !bench.takes(Change::PutService(back.into())),
-        "its network is gone"
-    );
+    assert_eq!(back.spec.task.networks, [], "its network is gone");
     bench.remove_job();
     assert!(bench.state.service(JOB).is_none());
 }

@@ -168,7 +168,7 @@ struct Subscription {
 
 impl Subscription {
     async fn send(&self, mut message: Message) {
-        skep_proto::conceal::own_labels(&mut message.attributes);
+        skep_proto::conceal::labels(&mut message.attributes);
         if self.access == Access::Discovery {
             match (message.kind.as_str(), message.action.as_str()) {
                 ("container", "commit") => drop(message.attributes.remove("comment")),

@@ -188,13 +188,13 @@ fn env_file_errors_give_their_location() {
     for (text, expected) in [
         (
             "A=1\nA B=2\n",
-            "/project/.env:2:1: \"A B\" is not a valid variable name",
+            "/project/.env:2:1: a variable name cannot contain \" \"",
         ),
         (
             "A='x\ny\n",
             "/project/.env:1:1: a value begins with ' and never ends",
         ),
-        ("A='x' !\n", "\"!\" is not a valid variable name"),
+        ("A='x' !\n", "cannot contain \"!\""),
         ("A=${B\n", "has no closing"),
     ] {
         let fixture = Fixture::new("services: {a: {image: x}}").file(".env", text);

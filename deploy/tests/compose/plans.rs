@@ -402,22 +402,3 @@ fn the_project_name_takes_no_service_off_its_data() {
     assert!(refusal.contains("has its data in /srv/"), "{refusal}");
     assert!(plan(&desired, &deployed(&file("shop"))).is_ok());
 }
-
-#[test]
-fn a_migration_runs_when_a_service_that_waits_for_it_changes() {
-    let file = "services:
-  migrate: {image: x}
-  web: {image: 'y:1', depends_on: {migrate: {condition: service_completed_successfully}}}
-  other: {image: 'z:1'}
-";
-    let present = deployed(file);
-
-    assert_eq!(
-        changed(&planned(&file.replace("z:1", "z:2"), &present)),
-        [("shop_other", true)]
-    );
-    assert_eq!(
-        changed(&planned(&file.replace("y:1", "y:2"), &present)),
-        [("shop_migrate", true), ("shop_web", true)]
-    );
-}

@@ -128,7 +128,7 @@ const VALUES: &[(&str, &str)] = &[
         "env_file: gone.env",
         "compose.yaml:4:15: services.web.env_file: file /project/gone.env does not exist",
     ),
-    ("healthcheck: {test: [curl, x]}", "begins with \"curl\""),
+    ("healthcheck: {test: [curl, x]}", "must begin with NONE"),
     ("healthcheck: {test: [CMD]}", "CMD before a program"),
     ("healthcheck: {interval: 5}", "is not a duration"),
     ("tty: maybe", "neither true nor false"),

@@ -28,9 +28,10 @@ use skep_proto::view::{
 
 use crate::plan::{fence, node_view};
 use crate::state::legacy::Release;
+use crate::state::slot_volumes::SlotVolume;
 use crate::state::slot_volumes::{self, template_labels};
 use crate::state::stacks::stack_of;
-use crate::state::{Holder, ServicePort, State, local_endpoint};
+use crate::state::{Holder, ServicePort, State, VolumeUser, local_endpoint};
 
 /// The standard VXLAN port, used if the state has no cluster object.
 const DATA_PATH_PORT: u16 = 4789;
@@ -149,7 +150,21 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
         .filter(|node| Some(node.id) != task.node);
     // The managers refuse a second writer by the name of a directory. Only the node can follow a symbolic link.
     let has_directories = spec.container.written_directories().next().is_some();
-    let has_data = has_directories && state.has_own_data(service, task.slot);
+    let is_bound_here = |volume: &SlotVolume| {
+        let user = VolumeUser::new(&service.spec.name, task.slot);
+        let binding = state
+            .volume(&volume.name)
+            .and_then(|record| record.users.get(&user));
+        binding.is_some_and(|binding| binding.writable && Some(binding.node) == task.node)
+    };
+    let has_data = has_directories
+        && slot_volumes::of_task(
+            state,
+            task,
+            task.node.and_then(|id| state.node(id)).map(AsRef::as_ref),
+        )
+        .iter()
+        .any(is_bound_here);
     let has_run = |earlier: &Arc<Task>| {
         let mounts = service
             .templates
@@ -448,19 +463,45 @@ fn services(state: &State, network: &Network, there: &[EndpointView]) -> Vec<Ser
     let found = found
         .into_values()
         .filter(|service| service.removed.is_none());
+    let mut versions: BTreeMap<ServiceId, BTreeSet<u64>> = BTreeMap::new();
+    for task in there
+        .iter()
+        .filter_map(|endpoint| state.task(endpoint.task))
+    {
+        versions
+            .entry(task.service)
+            .or_default()
+            .insert(task.template);
+    }
     let views = found.map(|service| ServiceView {
         id: service.id,
         name: service.spec.name.clone(),
-        aliases: service
-            .templates
-            .get(&service.template)
-            .map(|spec| aliases(spec, network.id))
-            .unwrap_or_default(),
+        aliases: offered_aliases(service, network.id, versions.get(&service.id)),
         vip: service.vips.get(&network.id).copied(),
         stack: stack_of(&service.spec).cloned().unwrap_or_default(),
         reserved_names: Vec::new(),
     });
     views.collect()
+}
+
+/// Returns the aliases of the versions that have tasks on a network, or else those of the newest.
+fn offered_aliases(
+    service: &Service,
+    network: NetworkId,
+    versions: Option<&BTreeSet<u64>>,
+) -> Vec<String> {
+    let newest = BTreeSet::from([service.template]);
+    let specs = versions
+        .unwrap_or(&newest)
+        .iter()
+        .filter_map(|number| service.templates.get(number));
+    let mut offered = Vec::new();
+    for alias in specs.flat_map(|spec| aliases(spec, network)) {
+        if !offered.contains(&alias) {
+            offered.push(alias);
+        }
+    }
+    offered
 }
 
 /// Returns the nodes that have an endpoint; with the ingress network or the encryption of all traffic, all nodes.

@@ -353,7 +353,7 @@ async fn post(webhook: &Webhook, payload: Payload) -> Result<Reply, DeliveryErro
             status,
             reason: response::reason(&body, &url),
         }),
-        pause: response::pause(status, response.headers(), &body, SystemTime::now()),
+        pause: response::pause(&url, status, response.headers(), &body, SystemTime::now()),
     })
 }
 

@@ -1,6 +1,6 @@
 //! Decides what each webhook is told, and when. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -202,6 +202,17 @@ impl Memory {
         let mut changes = Changes::default();
         let mut free = MAX_ANNOUNCED.saturating_sub(webhook.announced.len());
 
+        // An outage whose cause has changed keeps its first alert.
+        let is_current = |key: &ProblemKey| {
+            self.sightings
+                .get(key)
+                .is_some_and(|seen| seen.gone_since.is_none())
+        };
+        let told = webhook.announced.iter();
+        let earlier_causes =
+            told.filter(|(key, told)| told.severity == Severity::Critical && !is_current(key));
+        let continued = BTreeSet::from_iter(earlier_causes.map(|(key, _)| object(key)));
+
         // What a drill breaks is expected, and has the webhook's delay to recover afterwards.
         for problem in problems.iter().filter(|_| !self.is_drilling) {
             let Some(seen) = self.sightings.get(&problem.key) else {
@@ -209,6 +220,11 @@ impl Memory {
             };
             let since = match webhook.announced.get(&problem.key) {
                 Some(told) if told.severity < problem.severity => seen.critical_since,
+                None if problem.severity == Severity::Critical
+                    && continued.contains(&object(&problem.key)) =>
+                {
+                    None
+                }
                 None if free > 0 => {
                     free -= 1;
                     Some(seen.first)
@@ -226,16 +242,34 @@ impl Memory {
             changes.starts.extend(due.map(|due| (due, problem)));
         }
 
+        let mut outages: BTreeMap<_, Vec<Option<ClusterTime>>> = BTreeMap::new();
+        for (key, seen) in self
+            .sightings
+            .iter()
+            .filter(|(_, seen)| seen.critical_since.is_some())
+        {
+            outages
+                .entry(object(key))
+                .or_default()
+                .push(seen.gone_since);
+        }
         for key in webhook.announced.keys() {
-            let gone_since = match self.sightings.get(key) {
+            let mut gone_since = match self.sightings.get(key) {
                 Some(seen) => seen.gone_since,
                 None => self.watching_since,
             };
+            for outage in outages.get(&object(key)).into_iter().flatten() {
+                gone_since = gone_since.zip(*outage).map(|(own, other)| own.max(other));
+            }
             let due = gone_since.map(|since| since.after(settle_time(webhook)));
             changes.ends.extend(due.map(|due| (due, key)));
         }
         changes
     }
+}
+
+fn object(key: &ProblemKey) -> (&str, &str) {
+    (&key.object_type, &key.object)
 }
 
 fn settle_time(webhook: &Webhook) -> Duration {

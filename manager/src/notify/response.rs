@@ -7,13 +7,14 @@ use reqwest::Url;
 use serde_json::Value;
 
 const MAX_REASON_CHARS: usize = 200;
-/// A message is given up after a day anyway.
-const MAX_PAUSE_SECONDS: f64 = 24.0 * 3600.0;
+/// An alert that waits longer is of little use, and one request in this time harms no receiver.
+const MAX_PAUSE_SECONDS: f64 = 600.0;
 /// Shorter parts of a URL are no secret, and would match all over a reason.
 const MIN_SECRET_BYTES: usize = 4;
 
 /// For how long the receiver wants no further request.
 pub(super) fn pause(
+    url: &Url,
     status: StatusCode,
     headers: &HeaderMap,
     body: &str,
@@ -36,8 +37,11 @@ pub(super) fn pause(
     let reset =
         header("x-ratelimit-reset-after").filter(|_| header("x-ratelimit-remaining") == Some("0"));
 
+    // Discord's URLs without a version get its version 6, which counts in milliseconds.
+    let is_in_millis = url.path().starts_with("/api/webhooks/") && in_body().is_some();
     let seconds = retry_after
         .or_else(in_body)
+        .map(|count| if is_in_millis { count / 1000.0 } else { count })
         .filter(|_| !status.is_success());
     let seconds: f64 = seconds.or_else(|| reset?.parse().ok())?;
     Duration::try_from_secs_f64(seconds.clamp(0.0, MAX_PAUSE_SECONDS)).ok()
@@ -87,4 +91,30 @@ pub(super) fn reason(body: &str, url: &Url) -> String {
     }
     let line = Vec::from_iter(text.split_whitespace()).join(" ");
     line.chars().take(MAX_REASON_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_limit_is_read_in_the_unit_of_its_receiver_and_has_a_maximum() {
+        for (path, count, seconds) in [
+            ("/api/webhooks/1/a", 2000, 2),
+            ("/api/v10/webhooks/1/a", 2, 2),
+            ("/hook", 2000, 600),
+        ] {
+            let url = format!("https://hooks.test{path}").parse().unwrap();
+            let headers = HeaderMap::from_iter([(http::header::RETRY_AFTER, count.into())]);
+            let body = format!("{{\"retry_after\": {count}}}");
+            let pause = pause(
+                &url,
+                StatusCode::TOO_MANY_REQUESTS,
+                &headers,
+                &body,
+                SystemTime::UNIX_EPOCH,
+            );
+            assert_eq!(pause, Some(Duration::from_secs(seconds)), "{path}");
+        }
+    }
 }

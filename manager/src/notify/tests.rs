@@ -72,6 +72,30 @@ fn a_crash_loop_is_one_start_and_one_end_across_elections() {
 }
 
 #[test]
+fn an_outage_whose_cause_changes_is_one_alert() {
+    let mut world = with_webhook();
+    let mut app = spec("app", "works");
+    app.task.constraints = vec!["node.hostname==none".parse().unwrap()];
+    app.update.failure_action = FailureAction::Continue;
+    world.create(app);
+    assert_eq!(
+        outline(&attempts(&mut world, 120, true)),
+        ["+replicas-missing"]
+    );
+
+    world.set_image("app", "crashes");
+    world.update("app", |spec| spec.task.constraints.clear());
+    assert_eq!(outline(&attempts(&mut world, 300, true)), [""; 0]);
+    assert_eq!(world.names(), ["crash-loop"]);
+
+    world.set_image("app", "works");
+    assert_eq!(
+        outline(&attempts(&mut world, 120, true)),
+        ["-replicas-missing"]
+    );
+}
+
+#[test]
 fn a_short_problem_sends_nothing() {
     let mut world = with_webhook();
     world.turn(3, NodeState::Down);

@@ -10,12 +10,12 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::network::{NetworkSpec, Predefined};
 use skep_proto::node::Node;
 use skep_proto::service::Service;
-use skep_proto::spec::{EndpointMode, PublishMode};
+use skep_proto::spec::PublishMode;
 use skep_proto::task::{Attachment, Task, TaskState, TaskStatus};
 
 use super::draft::Draft;
 use super::{address, pool, ports};
-use crate::state::{ApplyError, Change};
+use crate::state::{ApplyError, Change, needs_vips};
 
 /// Name of the network that carries published ports.
 const INGRESS: &str = "ingress";
@@ -109,9 +109,9 @@ fn allocate_service(
         return Ok(());
     };
     let mut service = Service::clone(&old);
-    // With `dnsrr`, the name resolves to the tasks. An earlier VIP is released by the service's next revision, not
+    // An earlier VIP is released by the service's next revision, not
     // here.
-    let has_one = old.spec.endpoint == EndpointMode::Vip;
+    let has_one = needs_vips(&old.spec);
     if let Some(spec) = old.templates.get(&old.template).filter(|_| has_one) {
         for used in &spec.networks {
             // A finished pre-update job may outlive its networks.

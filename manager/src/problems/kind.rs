@@ -46,6 +46,7 @@ kinds! {
     DATA_LEFT_BEHIND = "data-left-behind",
     VOLUME_WITHOUT_DATA = "volume-without-data",
     UPDATE_PAUSED = "update-paused",
+    UPDATE_STALLED = "update-stalled",
     UPDATE_ROLLED_BACK = "update-rolled-back",
     JOB_FAILED = "job-failed",
     JOB_STUCK = "job-stuck",

@@ -155,7 +155,9 @@ fn certificate(report: &mut Report<'_>, host: &str, issuer: &Issuer) {
                 let since = ahead_of(end, lifetime / 6);
                 // A record from before feature level 9 counts only the attempts, of which the last may be under way.
                 let is_due = record.is_forced || ahead_of(end, lifetime / 3) <= wall;
+                // A CA asks for an early renewal before it revokes a certificate.
                 let keeps_failing = record.failures >= FAILED_RENEWALS
+                    || record.is_forced && record.failures > 0
                     || is_due && record.attempts > FAILED_RENEWALS;
                 if since > wall && !keeps_failing {
                     return;

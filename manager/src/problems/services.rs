@@ -87,6 +87,12 @@ impl<'a> Examiner<'a> {
         }
         paused_container(report, service, &slots);
         paused_update(report, service);
+        if faults.missing.is_empty()
+            && faults.waiting_for_volume.is_empty()
+            && faults.crashing.is_empty()
+        {
+            stalled_update(report, service);
+        }
         if !is_job {
             availability::examine(report, service, &slots);
         }
@@ -410,6 +416,32 @@ fn paused_update(report: &mut Report<'_>, service: &Service) {
             &update.message,
         )
         .advise(advice, &command);
+}
+
+/// Reports a new task that does not start. Its predecessor runs, so no replica is missing.
+fn stalled_update(report: &mut Report<'_>, service: &Service) {
+    let state = report.state;
+    let new = state
+        .tasks_of(service.id)
+        .take_while(|_| service.updating().is_some());
+    // One that is ready only waits for its turn.
+    let mut waiting = new.filter(|task| {
+        task.template == service.template
+            && task.desired <= TaskState::Running
+            && task.status.state < TaskState::Running
+            && task.status.state != TaskState::Ready
+    });
+    if let Some(task) =
+        waiting.find(|task| report.has_come(task.created.after(slots::start_grace(service, task))))
+    {
+        not_running(
+            report,
+            kind::UPDATE_STALLED,
+            service,
+            (task, task.created),
+            false,
+        );
+    }
 }
 
 /// Returns one word for a service that has no problem.

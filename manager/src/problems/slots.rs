@@ -246,7 +246,7 @@ fn loss_grace(state: &State, node: &Node) -> Duration {
 }
 
 /// A service says itself how long its program and its previous task may take.
-fn start_grace(service: &Service, task: &Task) -> Duration {
+pub(super) fn start_grace(service: &Service, task: &Task) -> Duration {
     let container = service
         .templates
         .get(&task.template)

@@ -443,6 +443,19 @@ const OF_SERVICES: &[Case] = &[
     )
     .after(3),
     case(
+        "update-stalled",
+        "skep task why app.1",
+        |world| {
+            let mut app = spec("app", "works");
+            app.update.order = skep_proto::spec::UpdateOrder::StartFirst;
+            world.create(app);
+            world.run(10);
+            world.set_image("app", "slow");
+        },
+        fix_image,
+    )
+    .after(132),
+    case(
         "update-rolled-back",
         "skep rollout history app",
         crate::notify::tests::fail_update,

@@ -48,16 +48,14 @@ fn success(world: &World, order: &Order) -> Operation {
 
 #[test]
 fn the_problem_of_a_certificate_lasts_until_that_is_issued() {
-    for (name, failures) in [("certificate-missing", 1), ("certificate-expiry", 2)] {
+    for name in ["certificate-missing", "certificate-expiry"] {
         let (mut world, order) = with_site();
         if name == "certificate-expiry" {
             world.operate(success(&world, &order));
         }
-        for _ in 0..failures {
-            renew(&mut world, &order);
-            assert_eq!(*world.problems, []);
-            world.operate(order.fail(&world.state, "no route to the CA", ClusterTime::ZERO));
-        }
+        renew(&mut world, &order);
+        assert_eq!(*world.problems, []);
+        world.operate(order.fail(&world.state, "no route to the CA", ClusterTime::ZERO));
 
         world.elect();
         renew(&mut world, &order);

@@ -531,6 +531,10 @@ fn a_one_off_service_is_waited_for_and_never_rolled_back() {
     });
     let mut spec = shop();
     spec.members[1].depends_on.clear();
+    let staged = vec![with_image(&world, "db", "crashes")];
+    deploy_staged(&mut world, spec.clone(), staged);
+    assert_eq!(image(&world, "db"), "crashes");
+
     let id = start(&mut world, spec);
     let staged = vec![with_image(&world, "db", "works")];
     submit(&mut world, id, staged);
@@ -538,8 +542,4 @@ fn a_one_off_service_is_waited_for_and_never_rolled_back() {
     assert!(release(&world, id).is_open());
     world.run(40);
     assert_eq!(release(&world, id).phase, Phase::Succeeded);
-
-    world.set_image("db", "crashes");
-    world.run(60);
-    assert_eq!(image(&world, "db"), "crashes");
 }

@@ -12,7 +12,7 @@ use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use skep_proto::network::Network;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::service::Service;
-use skep_proto::spec::{EndpointMode, Protocol, PublishMode, TaskSpec};
+use skep_proto::spec::{EndpointMode, Protocol, PublishMode, ServiceSpec, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
@@ -465,12 +465,17 @@ fn same_index_keys(old: &Service, new: &Service) -> bool {
 
 /// Returns whether a service still needs a VIP or port allocated.
 fn needs_allocation(service: &Service) -> bool {
-    let has_vips = service.spec.endpoint == EndpointMode::Vip;
+    let has_vips = needs_vips(&service.spec);
     let spec = service.templates.get(&service.template);
     let spec = spec.filter(|_| has_vips);
     let mut networks = spec.into_iter().flat_map(|spec| &spec.networks);
     service.ports.len() < service.spec.ports.len()
         || networks.any(|used| !service.vips.contains_key(&used.network))
+}
+
+/// With `dnsrr`, a name resolves to the tasks. So does that of a scheduled job, which would hold its VIPs between its runs.
+pub(crate) fn needs_vips(spec: &ServiceSpec) -> bool {
+    spec.endpoint == EndpointMode::Vip && !spec.is_scheduled()
 }
 
 /// Returns the networks in any of the service's templates, and those on which it has a VIP.

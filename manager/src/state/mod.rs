@@ -78,6 +78,7 @@ pub use events::{EVENTS_AGE, EVENTS_BYTES, EVENTS_KEPT, EventPosition};
 pub(crate) use files::pins;
 pub use files::uses;
 pub(crate) use firewall::ServicePort;
+pub(crate) use index::needs_vips;
 pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
 pub use patch::ServicePatch;

@@ -341,7 +341,8 @@ fn memberships(copy: &VolumeCopy) -> [bool; 3] {
     [true, unchecked, copy.set_aside.is_some()]
 }
 
-/// Returns the nodes whose tasks may get other anonymous volumes, or need a lease, after the change of a record.
+/// Returns the nodes whose tasks may get other anonymous volumes, need a lease, or become an only writer, after the change of a
+/// record.
 fn reassigned(change: imbl::ordmap::DiffItem<'_, '_, String, Arc<Volume>>) -> Vec<NodeId> {
     use imbl::ordmap::DiffItem::{Add, Remove, Update};
     let (old, new) = match change {
@@ -358,7 +359,19 @@ fn reassigned(change: imbl::ordmap::DiffItem<'_, '_, String, Arc<Volume>>) -> Ve
         new.anonymous.is_some()
             || old.is_some_and(|old| is_shared(old, node)) != is_shared(new, node)
     };
-    nodes.filter(differs).copied().collect()
+    let mut found = Vec::from_iter(nodes.filter(differs).copied());
+
+    let writers = |volume: &Volume| {
+        let bindings = volume.users.iter().filter(|(_, binding)| binding.writable);
+        BTreeSet::from_iter(bindings.map(|(user, binding)| (user.clone(), binding.node)))
+    };
+    let before = old.map(|old| writers(old)).unwrap_or_default();
+    found.extend(
+        before
+            .symmetric_difference(&writers(new))
+            .map(|(_, node)| *node),
+    );
+    found
 }
 
 impl VolumeTables {

@@ -15,6 +15,7 @@ use tonic::{Request, Status};
 
 use super::merge::Merge;
 use super::source::{self, SourceMessage};
+use super::tail::Tail;
 use super::tasks::{self, Selection};
 use super::{Caller, Relay, ResponseStream};
 use crate::state::State;
@@ -68,6 +69,11 @@ impl Relay {
         let mut reading = LogSession {
             relay: self.clone(),
             range,
+            // Docker's clients expect the tail of each task.
+            tail: range
+                .tail
+                .filter(|_| !is_docker)
+                .map(|lines| Tail::new(usize::try_from(lines).unwrap_or(usize::MAX))),
             old,
             sender,
             known: left_out,
@@ -87,6 +93,8 @@ struct ClientGone;
 struct LogSession {
     relay: Relay,
     range: wire::LogRange,
+    /// Set while the existing lines are read, if only the last ones of all logs together are wanted.
+    tail: Option<Tail>,
     /// The logs of ended tasks, which each node sends as one stream.
     old: Vec<(Arc<Node>, wire::ListLogsResponse)>,
     sender: Sender,
@@ -222,6 +230,11 @@ impl LogSession {
                 }
             }
         }
+        let last = self.tail.take().map(Tail::into_records).unwrap_or_default();
+        for records in last.chunks(RECORDS_PER_RESPONSE) {
+            self.show(records.to_vec()).await?;
+        }
+
         let going_on = opened
             .into_iter()
             .filter(|(number, _)| !ended.contains(number));
@@ -280,7 +293,13 @@ impl LogSession {
         new
     }
 
-    async fn show(&self, records: Vec<wire::LogRecord>) -> Result<(), ClientGone> {
+    async fn show(&mut self, mut records: Vec<wire::LogRecord>) -> Result<(), ClientGone> {
+        if let Some(tail) = &mut self.tail {
+            records = tail.push(records);
+        }
+        if records.is_empty() {
+            return Ok(());
+        }
         self.send(wire::logs_answer::What::Records(wire::LogRecords {
             records,
         }))

@@ -12,6 +12,7 @@ mod names;
 mod nodes;
 mod old_logs;
 mod source;
+mod tail;
 pub(crate) mod tasks;
 mod usage;
 mod volumes;

@@ -39,22 +39,22 @@ impl Relay {
                 .iter()
                 .map(|(reference, _)| reference.clone()),
         );
-        // The tails of a week's tasks would bury those that run.
+        // The tail of a task that the managers know is read directly.
         if range.tail.is_none() || range.since_ns.is_some() {
             let named = selection
                 .tasks
                 .iter()
                 .filter(|task| !selection.services.contains(&task.service));
             references.extend(named.map(|task| task.id.to_string()));
-            for service in selection
-                .services
-                .iter()
-                .filter_map(|id| state.service(*id))
-            {
-                // Only a time reaches back to an earlier service of that name.
-                references.push(service.id.to_string());
-                references.extend(range.since_ns.map(|_| service.spec.name.clone()));
-            }
+        }
+        for service in selection
+            .services
+            .iter()
+            .filter_map(|id| state.service(*id))
+        {
+            // Only a time reaches back to an earlier service of that name.
+            references.push(service.id.to_string());
+            references.extend(range.since_ns.map(|_| service.spec.name.clone()));
         }
 
         let is_anywhere = !(selection.services.is_empty() && selection.unknown.is_empty());

@@ -154,8 +154,34 @@ impl NetworkRecords {
             network: network.to_ascii_lowercase(),
             ..Self::default()
         };
+        let mut live: BTreeMap<ServiceId, Vec<Ipv4Addr>> = BTreeMap::new();
+        for endpoint in endpoints
+            .iter()
+            .filter(|endpoint| endpoint.state == EndpointState::Live)
+        {
+            live.entry(endpoint.service)
+                .or_default()
+                .push(endpoint.address);
+        }
+        // A shared alias leads to a service without backends only if none has any.
+        let mut served = BTreeSet::new();
+        for service in services
+            .iter()
+            .filter(|service| live.contains_key(&service.id))
+        {
+            served.extend(
+                service
+                    .aliases
+                    .iter()
+                    .map(|alias| alias.to_ascii_lowercase()),
+            );
+        }
         for service in services {
-            names.add_service(service, endpoints);
+            names.add_service(
+                service,
+                live.get(&service.id).map_or(&[], Vec::as_slice),
+                &served,
+            );
         }
         for endpoint in endpoints {
             let known = names
@@ -196,22 +222,21 @@ impl NetworkRecords {
         }
     }
 
-    fn add_service(&mut self, service: &ServiceView, endpoints: &[&EndpointView]) {
-        let live: Vec<Ipv4Addr> = endpoints
+    fn add_service(&mut self, service: &ServiceView, live: &[Ipv4Addr], served: &BTreeSet<String>) {
+        let addresses = service.vip.map_or_else(|| live.to_vec(), |vip| vec![vip]);
+        let aliases = service
+            .aliases
             .iter()
-            .filter(|one| one.service == service.id && one.state == EndpointState::Live)
-            .map(|one| one.address)
-            .collect();
-        let addresses = service.vip.map_or_else(|| live.clone(), |vip| vec![vip]);
+            .filter(|alias| !live.is_empty() || !served.contains(&alias.to_ascii_lowercase()));
         // A removed service has no name, and only tells the stack of its last tasks.
-        let names = std::iter::once(&service.name).chain(&service.aliases);
+        let names = std::iter::once(&service.name).chain(aliases);
         for name in names.filter(|name| !name.is_empty()) {
             let name = name.to_ascii_lowercase();
             // An alias shared by several services resolves to all of them.
             self.addresses
                 .entry(format!("tasks.{name}"))
                 .or_default()
-                .extend(&live);
+                .extend(live);
             self.addresses.entry(name).or_default().extend(&addresses);
         }
         if let Some(vip) = service.vip {
@@ -274,6 +299,23 @@ mod tests {
             encrypted: false,
             endpoints: members.iter().map(endpoint).collect(),
             services: members.iter().map(service).collect(),
+        }
+    }
+
+    #[test]
+    fn a_shared_alias_skips_a_service_without_backends_while_another_has_some() {
+        let mut shared = network(100, &[(1, "", "app"), (2, "", "app")]);
+        for (left, expected) in [(2, 2), (1, 1), (0, 2)] {
+            shared.endpoints.truncate(left);
+            let directory = Directory::of(&View {
+                networks: vec![shared.clone()],
+                ..View::default()
+            });
+            assert_eq!(
+                directory.addresses(&[shared.id], "app").unwrap().len(),
+                expected,
+                "{left}"
+            );
         }
     }
 

@@ -81,11 +81,9 @@ fn every_manager_shows_all_logs_by_time_and_names_a_node_that_is_lost() {
             .collect();
         assert_eq!(times.len(), 60);
         assert!(times.is_sorted(), "{times:?}");
-        let tail = cluster.skep(on, &["service", "logs", "--tail", "2", "web"]);
-        assert!(
-            numbers(&tail).values().all(|lines| *lines == [18, 19]),
-            "{tail}"
-        );
+        let all = cluster.skep(on, &["service", "logs", "web"]);
+        let tail = cluster.skep(on, &["service", "logs", "--tail", "4", "web"]);
+        assert!(tail.lines().count() == 4 && all.ends_with(&tail), "{tail}");
         let late = cluster.skep(
             on,
             &["service", "logs", "--since", times[30], "--raw", "web"],

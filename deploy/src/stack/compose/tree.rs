@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::stack::location::{ComposeError, SourceLocation};
+use crate::stack::location::{ComposeError, NO_BREAK_SPACE, SourceLocation};
 
 /// A value with its source location.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -189,7 +189,14 @@ impl Node {
 
     /// Returns the error for a value of the wrong kind. It does not quote the value, which may hold a password.
     pub fn unlike(&self, path: &str, expected: &str) -> ComposeError {
-        let found = self.kind();
+        let has_odd_space = self
+            .as_text()
+            .is_some_and(|text| text.contains(NO_BREAK_SPACE));
+        let found = if has_odd_space {
+            format!("a string with {NO_BREAK_SPACE}")
+        } else {
+            self.kind().to_owned()
+        };
         ComposeError::new(
             &self.at,
             format!("{path}: expected {expected}, found {found}"),

@@ -250,7 +250,23 @@ impl Draft {
         services::check_end_of_backups(spec, before)?;
         files::pin(&self.state, spec, before)?;
         if (candidate.is_edited || is_rotated) && !candidate.wanted.keeps_files {
+            let before = spec.task.clone();
             files::take_newest(&self.state, spec, None);
+
+            // After a failed release, the newest revision has the content that the tasks have.
+            let contents = |task| {
+                Vec::from_iter(
+                    self.state
+                        .given(task)
+                        .iter()
+                        .map(|used| self.state.content(used.file, used.revision)),
+                )
+            };
+            if old.is_some_and(|old| old.spec.task == before)
+                && contents(&before) == contents(&spec.task)
+            {
+                spec.task = before;
+            }
         }
         Ok(())
     }
@@ -380,5 +396,61 @@ impl Draft {
         self.try_change(index, &Change::PutService(new.clone()))?;
         self.staged.push(staged);
         Ok(new)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::spec::{ContainerSpec, TaskSpec};
+
+    use super::*;
+
+    fn candidate(name: &str, awaits: &[&str], is_edited: bool) -> Candidate {
+        let is_migration = name.starts_with("migrate");
+        let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new("app")));
+        if is_migration {
+            spec = spec.to_run_once();
+        }
+        let old = crate::builders::service(ServiceId::new(1), spec.clone());
+        spec.task
+            .container
+            .env
+            .extend(is_edited.then(|| "A=1".to_owned()));
+        Candidate {
+            wanted: WantedService {
+                index: 0,
+                spec,
+                image: ImageOptions::default(),
+                base: Some(1),
+                follows_tag: false,
+                awaits: awaits.iter().map(ToString::to_string).collect(),
+                is_migration,
+                retries: 0,
+                retry_delay: Duration::ZERO,
+                keeps_files: false,
+                warnings: Vec::new(),
+            },
+            old: Some(Arc::new(old)),
+            is_edited,
+            is_moved: false,
+            runs_again: false,
+        }
+    }
+
+    #[test]
+    fn a_migration_runs_when_a_service_that_waits_for_it_changes() {
+        for is_web_edited in [false, true] {
+            let mut candidates = [
+                candidate("migrate-schema", &[], false),
+                candidate("migrate-rows", &["migrate-schema"], false),
+                candidate("web", &["migrate-rows"], is_web_edited),
+                candidate("other", &[], true),
+            ];
+            plan_migrations(&State::default(), &mut candidates);
+            assert_eq!(
+                candidates.map(|candidate| candidate.is_changed()),
+                [is_web_edited, is_web_edited, is_web_edited, true]
+            );
+        }
     }
 }

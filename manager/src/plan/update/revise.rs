@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use skep_proto::limits::{HISTORY, spec_size};
 use skep_proto::service::{REVISIONS_KEPT, Revision, Service, Update, UpdateState};
-use skep_proto::spec::{EndpointMode, FailureAction, ServiceSpec, UpdateOrder};
+use skep_proto::spec::{FailureAction, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -17,7 +17,7 @@ use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
 use crate::state::routes::is_route_label;
-use crate::state::{ApplyError, Change, Entry, State, sentences};
+use crate::state::{ApplyError, Change, Entry, State, needs_vips, sentences};
 
 /// Maximum size in bytes of a service that is rolled back automatically. The rest of the entry is left for its update,
 /// which grows with each slot that it replaces or that fails.
@@ -294,7 +294,7 @@ fn follow(
         updated: author.at,
         ..old.clone()
     };
-    if spec.endpoint == EndpointMode::Dnsrr {
+    if !needs_vips(&spec) {
         // A name with a VIP resolves to the VIP, not to the tasks, and release 0.1.0 allocated one in this mode too.
         // Removing it on upgrade alone would break clients that are connected to it or have cached it.
         new.vips.clear();

@@ -15,7 +15,7 @@ pub(crate) struct LogsArgs {
     /// Follow log output.
     #[arg(long, short)]
     pub follow: bool,
-    /// Number of lines to show from the end of each log, or all.
+    /// Number of lines to show from the end, or all.
     #[arg(long, short = 'n', default_value = "all", value_name = "LINES", value_parser = read::tail)]
     pub tail: read::Tail,
     /// Show logs since a timestamp (2026-03-01T12:00:00Z; local time without a zone), Unix time, or a relative time
