@@ -138,9 +138,12 @@ impl Local for LocalService {
         let advertise = address(first.advertise.take(), "advertise")?;
         let listen = address(first.listen.take(), "listen")?
             .ok_or_else(|| Status::invalid_argument("listen: is missing"))?;
+        let removed = first.removed_nodes.iter();
+        let removed = removed.map(|id| wire::id(id, "removed_nodes"));
+        let removed = removed.collect::<Result<_, _>>().map_err(malformed)?;
         let backup = backup_stream::read(first.bytes.into(), chunks).await?;
         let node = self.node.clone();
-        let made = run_to_completion(async move { node.restore(backup, advertise, listen).await });
+        let made = run_to_completion(async move { node.restore(backup, removed, advertise, listen).await });
         Ok(Response::new(initialized(made.await?)))
     }
 

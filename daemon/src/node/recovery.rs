@@ -36,13 +36,15 @@ impl Node {
         Ok(manager.backup().await?)
     }
 
-    /// Restores the cluster in `backup`, with this node as a new member and its only manager.
+    /// Restores the cluster in `backup`, with this node as a new member and its only manager, and without the nodes
+    /// `removed`.
     ///
     /// # Errors
     /// Fails with the reason; no partial state is left behind.
     pub async fn restore(
         self: &Arc<Self>,
         backup: Backup,
+        removed: Vec<NodeId>,
         advertise: Option<SocketAddr>,
         listen: SocketAddr,
     ) -> anyhow::Result<InitOutcome> {
@@ -78,6 +80,7 @@ impl Node {
             raft,
             address: advertise,
             images: vec![built_in],
+            removed,
             asked: "swarm restore",
         };
         let directory = self.config.data_root.join(MANAGER);

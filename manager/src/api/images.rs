@@ -309,6 +309,33 @@ impl Control {
         Ok(resolution)
     }
 
+    /// Fails if a name that was loaded on a manager hides another image in its registry. Nothing tells the cluster of a
+    /// push from another machine, so it cannot know which of the two a deploy means.
+    pub(super) async fn check_not_hidden(
+        &self,
+        state: &State,
+        spec: &ServiceSpec,
+        options: &ImageOptions,
+    ) -> Result<(), Status> {
+        let container = &spec.task.container;
+        let ImageRef { name, digest } = &container.image;
+        let is_loaded = state
+            .image(name)
+            .is_some_and(|image| image.named_by.is_none());
+        let may_ask = options.by == ResolvedBy::Manager && container.pull != PullPolicy::Never;
+        if !(is_loaded && may_ask && has_remote_registry(name)) {
+            return Ok(());
+        }
+        match self.ask(name, options, true).await {
+            Ok(found) if Some(found.digest) != *digest => Err(Status::failed_precondition(format!(
+                "the service runs the image \"{name}\" that was built or loaded on a manager, and its registry has another \
+                 one. To deploy the registry's, run on a manager: skep pull {name}. To keep this one, push it, or pass \
+                 --resolve-image changed"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the services whose failover relies on a registry that does not give them their image now, with its error.
     pub(super) async fn unavailable_at_registry(
         &self,

@@ -93,6 +93,8 @@ pub(super) fn revision(state: &State, service: &Service) -> u64 {
 
 /// Whether a service has been backed up since the cluster's state, and that state had changed by then. A cluster that is
 /// rebuilt from the repository needs both. Without `may_scan`, only the service with the newest backup counts.
+///
+/// The removal of a node makes it due too, so that no restore from the repository admits that node again.
 pub(crate) fn is_state_due(state: &State, may_scan: bool) -> bool {
     let cluster = state.backup_records().get(CLUSTER);
     let Some(cluster) =
@@ -101,6 +103,9 @@ pub(crate) fn is_state_due(state: &State, may_scan: bool) -> bool {
         return false;
     };
     let saved = cluster.last.as_ref().map_or(0, |run| run.index);
+    if may_scan && state.has_removal_after(saved) {
+        return true;
+    }
     let newer = || {
         state
             .successful_backups()

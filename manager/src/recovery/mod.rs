@@ -18,7 +18,7 @@ use skep_proto::unlock::Autolock;
 
 use crate::raft::{self, Consensus, OpenError, Published, Vault, VaultError};
 use crate::raft_store::wall_time;
-use crate::state::State;
+use crate::state::{LogEntry, State};
 
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use survivor::Survivor;
@@ -100,6 +100,7 @@ pub async fn force(
         raft: RaftId(rand::random()),
         address,
         images: Vec::new(),
+        removed: Vec::new(),
         asked: "swarm init --force-new-cluster",
     };
     remove_staging(directory)?;
@@ -164,13 +165,23 @@ async fn seed(
         .wall
         .unix_millis()
         .saturating_mul(ENTRIES_PER_MS);
-    let applied = applied.saturating_add(1).max(unused);
-    if let Some(dropped) = state.apply_log_entry(applied, &entry).dropped.first() {
-        return Err(RecoveryError::Misfit(dropped.reason.to_string()));
+    let mut applied = applied.saturating_add(1).max(unused);
+    apply(&mut state, applied, &entry)?;
+    if !survivor.removed.is_empty() {
+        applied += 1;
+        let removals = survivor.removals(&state, entry.entry.wall);
+        apply(&mut state, applied, &removals)?;
     }
     let mut config = raft::Config::new(directory);
     config.id = Some(raft.0);
     config.vault = Some(vault);
     let published = Published { state, applied };
     Ok(Consensus::seed(config, &address.to_string(), published).await?)
+}
+
+fn apply(state: &mut State, index: u64, entry: &LogEntry) -> Result<(), RecoveryError> {
+    match state.apply_log_entry(index, entry).dropped.first() {
+        Some(dropped) => Err(RecoveryError::Misfit(dropped.reason.to_string())),
+        None => Ok(()),
+    }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::drill::{Drill, DrillEnd};
-use skep_proto::ids::RaftId;
+use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::Image;
 use skep_proto::level::KNOWN;
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, Role};
@@ -25,6 +25,8 @@ pub struct Survivor {
     pub address: SocketAddr,
     /// Its built-in images.
     pub images: Vec<Image>,
+    /// The nodes that the cluster is known to have removed after the recovered state.
+    pub removed: Vec<NodeId>,
     /// The command that triggered the recovery, for the audit log.
     pub asked: &'static str,
 }
@@ -36,7 +38,7 @@ impl Survivor {
     /// Unless this node was the only manager of `state`, the cluster may have revoked tokens since. The access tokens are
     /// then suspended, and `secrets` replace the join tokens.
     pub(super) fn entry(
-        self,
+        &self,
         state: &State,
         wall: WallTime,
         secrets: JoinSecrets,
@@ -69,7 +71,7 @@ impl Survivor {
         let managers =
             others.filter(|node| node.manager.is_some() || node.spec.role == Role::Manager);
         changes.extend(managers.map(|node| put(node, None)));
-        let images = self.images.into_iter().map(Arc::new);
+        let images = self.images.iter().cloned().map(Arc::new);
         changes.extend(images.map(Change::PutImage));
         changes.extend(state.drills().filter_map(|it| cancel_drill(it, wall)));
         let entry = Entry {
@@ -87,6 +89,23 @@ impl Survivor {
         let operations =
             operations.chain(doubted.map(|stored| Operation::SetSuspended(stored.token.id, true)));
         Some(LogEntry::new(entry, operations.collect()))
+    }
+
+    /// Returns the entry that follows [`Self::entry`], and repeats the later removals of nodes.
+    pub(super) fn removals(&self, state: &State, wall: WallTime) -> LogEntry {
+        let nodes = self.removed.iter().filter_map(|id| state.node(*id));
+        let changes = nodes.map(|node| Change::DeleteNode {
+            node: node.id,
+            version: node.version,
+        });
+        let entry = Entry {
+            time: state.time(),
+            wall,
+            by: self.asked.to_owned(),
+            changes: changes.collect(),
+            ..Entry::default()
+        };
+        LogEntry::new(entry, Vec::new())
     }
 }
 

@@ -106,6 +106,7 @@ fn survivor(node: Arc<Node>) -> Survivor {
         raft: RaftId(90),
         address: address(9),
         images: Vec::new(),
+        removed: Vec::new(),
         asked: "test",
     }
 }

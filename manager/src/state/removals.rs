@@ -17,6 +17,11 @@ impl State {
         self.removals.contains_key(&id) && !self.nodes.contains_key(&id)
     }
 
+    /// Whether a node was removed after the entry `index`.
+    pub(crate) fn has_removal_after(&self, index: u64) -> bool {
+        self.removals.values().any(|removed| *removed > index)
+    }
+
     pub(super) fn note_removal(&mut self, id: NodeId) {
         if !self.rules().records_removals() {
             return;

@@ -123,6 +123,30 @@ fn a_built_stack_returns_from_a_copy_of_the_repository() {
 
 #[test]
 #[ignore = "slow tier"]
+fn a_node_that_was_removed_after_a_backup_stays_removed_when_that_is_restored() {
+    let site = Site::new(Cluster::bare(SKEP, 3).founded(1, 1), &debian_restic());
+    site.configure("");
+    site.ok("backup now --cluster");
+    let states = || site.backups("");
+    let before = states();
+    site.ok("node rm --force node-2");
+    site.cluster
+        .until("the removal is saved", || states() != before);
+    site.cluster.lab.kill(ON).unwrap();
+
+    let on_new = |line: &str| site.cluster.skep_ok("node-3", line);
+    on_new(&format!(
+        "backup restore-cluster --repository {} --password-file {} --backup {}",
+        site.repository,
+        site.path("key"),
+        before.last().unwrap()
+    ));
+    let nodes = on_new("node ls");
+    assert!(nodes.contains(ON) && !nodes.contains("node-2"), "{nodes}");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn a_failed_dump_leaves_no_backup_and_a_failed_load_changes_nothing() {
     let site = with_built_stack(&debian_restic());
     let set = |flag, command| {

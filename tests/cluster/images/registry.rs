@@ -157,6 +157,30 @@ fn a_push_or_a_pull_hands_a_name_back_to_its_registry() {
 }
 
 #[test]
+fn a_loaded_name_does_not_hide_a_later_push_from_a_deploy() {
+    let cluster = Cluster::up_with(SKEP, 1, 0, &["--insecure-registry=outside:5000"]);
+    let mut registry = with_images(5000, Kind::Plain);
+    registry.start(&cluster);
+    let name = "outside:5000/app:own";
+    let file = registry.path("compose.yml");
+    let compose = format!("services: {{web: {{image: '{name}', deploy: {{replicas: 0}}}}}}");
+    std::fs::write(&file, compose).unwrap();
+    let argv = ["stack", "deploy", "-c", file.to_str().unwrap(), "shop"];
+    given(&cluster, "node-1", &["import", "-", name], &root("own"));
+    cluster.skep("node-1", &argv);
+    cluster.skep("node-1", &argv);
+
+    image("2").put(&registry.store(), "app", "own");
+    let refused = cluster.attempt("node-1", &argv);
+    assert_eq!(refused.code, 15, "{refused:?}");
+    assert!(refused.err.contains("skep pull"), "{refused:?}");
+
+    cluster.skep("node-1", &["pull", name]);
+    cluster.skep("node-1", &argv);
+    assert_eq!(digest_of(&cluster, "shop_web"), image("2").digest());
+}
+
+#[test]
 #[ignore = "slow tier"]
 fn any_manager_hands_a_name_back_and_a_worker_warns() {
     let cluster = Cluster::up_with(SKEP, 2, 1, &["--insecure-registry=outside:5000"]);

@@ -138,6 +138,24 @@ impl LocalBackups for Backups {
         if request.backup.is_empty() {
             warnings = passed_over(&listed, state);
         }
+        // The user may name an older state because the newest is damaged.
+        let later = listed.backups.iter().rev();
+        let later = later
+            .take_while(|entry| entry.id != state.id)
+            .filter(|entry| entry.service.is_empty() && entry.cluster == state.cluster);
+        let mut newest_state = Vec::new();
+        for entry in later {
+            match repository.read_state(entry).await {
+                Ok(bytes) => {
+                    newest_state = bytes;
+                    break;
+                }
+                Err(error) => warnings.push(format!(
+                    "cannot read the later state {:.8}, so nodes that were removed by then may return: {error}",
+                    entry.id
+                )),
+            }
+        }
         if request.load_images {
             for image in &state.images {
                 if let Err(error) = images::load(self, &repository, &listed.images, image).await {
@@ -151,6 +169,7 @@ impl LocalBackups for Backups {
             cluster_state,
             backup: Some(state.clone()),
             warnings,
+            newest_state,
         }))
     }
 

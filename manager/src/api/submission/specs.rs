@@ -148,6 +148,10 @@ impl Control {
             if old.is_some() {
                 resolution.required().map_err(refused)?;
             }
+            if wanted.follows_tag && spec.task.container.image == before {
+                let checked = self.check_not_hidden(state, spec, &options).await;
+                checked.map_err(refused)?;
+            }
         }
         Ok(Candidate {
             is_moved: wanted.spec.task.container.image != before,

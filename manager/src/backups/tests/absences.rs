@@ -18,3 +18,19 @@ fn a_backup_fails_once_its_node_has_kept_going_down_for_a_minute() {
         assert_eq!(last.map(|run| run.error).as_deref(), expected);
     }
 }
+
+#[test]
+fn the_removal_of_a_node_is_saved_at_once() {
+    let mut world = new_world();
+    let node = world.state.node(NodeId::new(2)).unwrap().clone();
+    world.change(crate::state::Change::DeleteNode {
+        node: node.id,
+        version: node.version,
+    });
+
+    world.run(5);
+    assert_eq!(calls(&world), [save(CLUSTER, 2)]);
+    serve(&mut world);
+    world.run(30);
+    assert_eq!(calls(&world), []);
+}

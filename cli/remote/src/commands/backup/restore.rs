@@ -297,15 +297,16 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
     };
     let response = client.call(rpc::READ_CLUSTER_STATE, &message).await?;
 
-    let entry = response.backup.context("the daemon named no backup")?;
+    let entry = response.backup.as_ref();
+    let entry = entry.context("the daemon named no backup")?;
     let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
     output::line(&format!(
         "{}.",
-        describe(&entry, now_ms.saturating_sub(entry.time_ms))
+        describe(entry, now_ms.saturating_sub(entry.time_ms))
     ))?;
     show_warnings(&response.warnings);
     let code =
-        swarm::backup::restore_bytes(client, &args.addresses, response.cluster_state).await?;
+        swarm::backup::restore_bytes(client, &args.addresses, response).await?;
     let adopted = adopt(client, message.repository.unwrap_or_default()).await;
     adopted.context(
         "the cluster is restored, but has its former settings for backups; see: skep backup config",

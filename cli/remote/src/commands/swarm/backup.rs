@@ -10,7 +10,7 @@ use std::process::ExitCode;
 use anyhow::{Context, bail};
 use skep_client::rpc;
 use skep_proto::ids::{ClusterId, NodeId};
-use skep_proto::wire;
+use skep_proto::wire::{self, WireId};
 
 use super::addresses::Addresses;
 use super::args::{BackupArgs, RestoreArgs};
@@ -57,7 +57,7 @@ pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<E
         cluster,
         backup.revision,
         place.display(),
-        backup.nodes,
+        backup.nodes.len(),
         backup.services,
         backup.networks,
         backup.tasks,
@@ -129,24 +129,32 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Resu
     let backup = read(&args.file)?;
     let file =
         File::open(&args.file).with_context(|| format!("cannot open {}", args.file.display()))?;
-    send(client, &addresses, backup, file).await
+    send(client, &addresses, backup, Vec::new(), file).await
 }
 
-/// Like [`restore`], for a backup in memory.
+/// Like [`restore`], for a state from a repository. The nodes that its newest state lacks stay removed.
 pub(in crate::commands) async fn restore_bytes(
     client: &Client,
     addresses: &AddressArgs,
-    bytes: Vec<u8>,
+    read: wire::ReadClusterStateResponse,
 ) -> anyhow::Result<ExitCode> {
+    let bytes = read.cluster_state;
     let addresses = Addresses::read(client, addresses)?;
     let backup = Backup::read(&mut Cursor::new(&bytes)).context("cannot verify the backup")?;
-    send(client, &addresses, backup, Cursor::new(bytes)).await
+    let mut removed = Vec::new();
+    if !read.newest_state.is_empty() {
+        let newest = Backup::read(&mut Cursor::new(read.newest_state));
+        let newest = newest.context("cannot verify the newest backup of the cluster")?;
+        removed.extend(backup.nodes.difference(&newest.nodes));
+    }
+    send(client, &addresses, backup, removed, Cursor::new(bytes)).await
 }
 
 async fn send(
     client: &Client,
     addresses: &Addresses,
     backup: Backup,
+    removed: Vec<NodeId>,
     file: impl Read + Send + 'static,
 ) -> anyhow::Result<ExitCode> {
     let (advertise, listen) = (addresses.advertise, addresses.listen);
@@ -162,6 +170,7 @@ async fn send(
         bytes: Vec::new(),
         advertise: advertise.map(wire::Address::from),
         listen: Some(listen.into()),
+        removed_nodes: removed.into_iter().map(WireId::to_bytes).collect(),
     };
     let chunks = std::iter::once(first).chain(chunks(file));
     let response = client

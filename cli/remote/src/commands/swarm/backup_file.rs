@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek};
 
 use prost::Message;
 use skep_proto::cluster::Cluster;
-use skep_proto::ids::ClusterId;
+use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::node::Node;
 use skep_proto::state_file::{self, BackupError};
 use skep_proto::wire;
@@ -16,7 +16,7 @@ use skep_proto::wire::object::Object;
 pub(super) struct Backup {
     pub(super) cluster: Option<ClusterId>,
     pub(super) revision: u64,
-    pub(super) nodes: usize,
+    pub(super) nodes: BTreeSet<NodeId>,
     pub(super) services: usize,
     pub(super) tasks: usize,
     pub(super) networks: usize,
@@ -61,7 +61,7 @@ impl Backup {
                 let manager = node.manager.as_ref().filter(|_| node.manages());
                 self.control_ports
                     .extend(manager.map(|manager| manager.address.port()));
-                self.nodes += 1;
+                self.nodes.insert(node.id);
             }
             Some(Object::Service(_)) => self.services += 1,
             Some(Object::Task(_)) => self.tasks += 1,
@@ -83,7 +83,7 @@ mod tests {
 
         let backup = read(bytes).unwrap();
         assert!(backup.cluster.is_some() && backup.revision > 0);
-        let counts = [backup.nodes, backup.services, backup.tasks, backup.networks];
+        let counts = [backup.nodes.len(), backup.services, backup.tasks, backup.networks];
         assert!(!counts.contains(&0), "{counts:?}");
         assert_eq!(backup.control_ports, [2377].into());
 
