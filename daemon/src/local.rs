@@ -143,7 +143,10 @@ impl Local for LocalService {
         let removed = removed.collect::<Result<_, _>>().map_err(malformed)?;
         let backup = backup_stream::read(first.bytes.into(), chunks).await?;
         let node = self.node.clone();
-        let made = run_to_completion(async move { node.restore(backup, removed, advertise, listen).await });
+        let made =
+            run_to_completion(
+                async move { node.restore(backup, removed, advertise, listen).await },
+            );
         Ok(Response::new(initialized(made.await?)))
     }
 

@@ -120,6 +120,11 @@ impl<K: Kernel> Netd<K> {
         self.lossy.borrow().clone()
     }
 
+    /// Returns the nodes that answer probes, but not those of full size.
+    pub fn narrow_peers(&self) -> BTreeSet<NodeId> {
+        self.narrow.borrow().clone()
+    }
+
     /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
     pub async fn lift_exclusions(&self) {
         metrics().unreachable.clear();
@@ -133,13 +138,14 @@ impl<K: Kernel> Netd<K> {
         let (mut current, mut opened) = (CurrentView::default(), Instant::now());
         loop {
             sockets.receive(
-                |network, echo| match beacon::read(echo, &current.assigned) {
+                |network, echo, is_full| match beacon::read(echo, &current.assigned) {
                     Some(Beacon::AllRun(peer)) => {
                         self.beacons.lock().insert(peer, Instant::now());
                     }
                     Some(Beacon::Exited(task)) => {
                         self.exit_notices.lock().insert(task, Instant::now());
                     }
+                    None if is_full => monitor.note_full_reply(network, echo),
                     None => monitor.note_reply(network, echo),
                 },
             );
@@ -159,6 +165,10 @@ impl<K: Kernel> Netd<K> {
                 // Probes that were not sent must not count as unanswered.
                 follow_view(&mut monitor, &sockets, &current);
             }
+            if let Some(request) = monitor.full_request().filter(|it| !sockets.send_full(*it)) {
+                monitor.note_full_reply(request.network, request.echo);
+            }
+            self.narrow.send_replace(monitor.narrow());
             self.publish_unreachable(monitor.unreachable(), &current.assigned);
             self.reachable.send_replace(monitor.reachable());
             self.silent_tasks.send_replace(monitor.silent_tasks());

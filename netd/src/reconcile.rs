@@ -135,6 +135,8 @@ pub struct Netd<K> {
     pub(crate) has_served_task: watch::Sender<bool>,
     /// See [`Self::lossy_peers`].
     pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
+    /// See [`Self::narrow_peers`].
+    pub(crate) narrow: watch::Sender<BTreeSet<NodeId>>,
 }
 
 /// A view and the id of this node.
@@ -302,6 +304,7 @@ impl<K: Kernel> Netd<K> {
             contact: Contact::default(),
             has_served_task: watch::Sender::new(false),
             lossy: watch::Sender::default(),
+            narrow: watch::Sender::default(),
         })
     }
 

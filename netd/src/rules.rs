@@ -19,7 +19,7 @@ use skep_proto::view::NetworkView;
 
 pub(crate) use balance::TargetChange;
 pub use balance::{BalanceKey, BalanceTargets, ProgrammedTable};
-use balance::{balance, drop_unbalanced, follow, maps};
+use balance::{balance, drop_unbalanced, follow, maps, refuse_empty};
 use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
 pub(crate) use guard::held_tunnel_filter;
 pub(crate) use ingress::to_host_name;
@@ -103,6 +103,7 @@ pub fn container(rules: ContainerRules<'_>, balanced: &BalanceTargets) -> Vec<Ed
         edits.extend(hide_closed_resolver());
     }
     edits.push(rule(IP, "out", follow(BalanceKey::Vip)));
+    edits.extend(refuse_empty("out"));
     edits.extend(drop_untranslated());
     balance(&mut edits, balanced, BalanceKey::Vip);
     if let Some(name) = rules.ingress {

@@ -9,6 +9,8 @@ import psycopg2
 VERSION = os.environ["VERSION"]
 if VERSION == "bad":
     raise RuntimeError("this version does not start")
+if os.path.exists("/node/broken"):
+    raise RuntimeError("it does not start on this node")
 
 
 def query(statement):
@@ -19,7 +21,7 @@ def query(statement):
 
 
 def page():
-    with socket.create_connection(("cache", 6379), timeout=2) as connection:
+    with socket.create_connection(("store", 6379), timeout=2) as connection:
         connection.sendall(b"PING\r\n")
         if connection.recv(16) != b"+PONG\r\n":
             raise OSError("no PONG")

@@ -11,6 +11,7 @@ use skep_harness::cluster::{DEADLINE, pause};
 use crate::invariants::DETECTION;
 use crate::site::{AGENT_PORT, CACHE_PORT, HOST, MANAGER, Site, WEB_PORT};
 use crate::timeline::{Problem, Recorder, Request, Status};
+use crate::webhook;
 
 const REQUEST_INTERVAL: Duration = Duration::from_millis(400);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -106,6 +107,8 @@ pub fn start<'scope>(
             .unwrap();
     });
     scope.spawn(|| watch_status(site, recorder));
+    let receiver = webhook::add(site);
+    scope.spawn(move || webhook::receive(&receiver, recorder));
     running
 }
 
@@ -211,11 +214,16 @@ fn watch_status(site: &Site, recorder: &Recorder) {
         let started = recorder.now();
         let output = site.skep("status --format json").out;
         let Output { problems } = serde_json::from_str(&output).unwrap_or_default();
-        recorder.edit().statuses.push(Status {
+        let (ended, mut timeline) = (recorder.now(), recorder.edit());
+        let status = |problems| Status {
             started,
-            ended: recorder.now(),
+            ended,
             problems,
-        });
+        };
+        let alerts = timeline.open_alerts.clone();
+        timeline.statuses.push(status(problems));
+        timeline.alerts.push(status(alerts));
+        drop(timeline);
         pause(STATUS_INTERVAL);
     }
 }

@@ -1,4 +1,4 @@
-//! The faults. Each strikes one worker, and lasts until the clients have been watched.
+//! The faults. Each strikes one worker or one service, and lasts until the clients have been watched.
 
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{Scope, ScopedJoinHandle};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_harness::cluster::Cluster;
 
-use crate::site::{Site, VICTIM};
+use crate::site::{NODE_FILES, Site, VICTIM};
 
 const DATA_ROOT: &str = "/run/lab/store/data";
 /// A flapping link is down for longer than `--down-after`, and up for long enough to open a session.
@@ -25,6 +25,9 @@ pub enum Fault {
     FullDisk,
     TaskExits,
     TaskHangs,
+    SmallMtu,
+    CrashesOnNode,
+    MissingImage,
 }
 
 /// A fault in progress. It also ends on drop.
@@ -41,7 +44,7 @@ impl Active<'_> {
 }
 
 impl Fault {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 13] = [
         Self::PowerLoss,
         Self::FrozenDaemon,
         Self::StoppedDaemon,
@@ -52,6 +55,9 @@ impl Fault {
         Self::FullDisk,
         Self::TaskExits,
         Self::TaskHangs,
+        Self::SmallMtu,
+        Self::CrashesOnNode,
+        Self::MissingImage,
     ];
 
     pub fn name(self) -> &'static str {
@@ -66,7 +72,15 @@ impl Fault {
             Self::FullDisk => "full-disk",
             Self::TaskExits => "task-exits",
             Self::TaskHangs => "task-hangs",
+            Self::SmallMtu => "small-mtu",
+            Self::CrashesOnNode => "crashes-on-node",
+            Self::MissingImage => "missing-image",
         }
+    }
+
+    /// The problem that `status` must list although no client notices it: their requests are small.
+    pub fn hidden_problem(self) -> Option<&'static str> {
+        (self == Self::SmallMtu).then_some("large-packets-lost")
     }
 
     /// Gives the victim a small file system if that is to be filled.
@@ -94,7 +108,7 @@ impl Fault {
                 flap(&site.cluster, &end);
             }
             end.recv().unwrap_err();
-            self.repair(&site.cluster);
+            self.repair(site);
         });
         Active { lasts, thread }
     }
@@ -128,18 +142,29 @@ impl Fault {
                 let pid = site.pid("web", VICTIM);
                 shell(&format!("kill -STOP {pid} $(pgrep -P {pid})"));
             }
+            Self::SmallMtu => drop_packets("input", "udp dport 4789 meta length > 1400"),
+            Self::CrashesOnNode => {
+                let pid = site.pid("web", VICTIM);
+                shell(&format!("touch {NODE_FILES}/broken; kill -KILL {pid}"));
+            }
+            Self::MissingImage => site.require(
+                "service update -d --no-resolve-image --image localhost:1/redis:8 --update-progress-deadline 45s cache",
+            ),
         }
     }
 
-    fn repair(self, cluster: &Cluster) {
+    fn repair(self, site: &Site) {
+        let cluster = &site.cluster;
         match self {
             Self::PowerLoss | Self::StoppedDaemon => cluster.start(VICTIM),
             Self::FrozenDaemon => cluster.signal(VICTIM, "CONT"),
-            Self::BlockedControlPort | Self::BlockedTunnel | Self::PacketLoss => {
+            Self::BlockedControlPort | Self::BlockedTunnel | Self::PacketLoss | Self::SmallMtu => {
                 cluster.shell(VICTIM, "nft delete table inet fault");
             }
             Self::FlappingLink => cluster.lab.heal(VICTIM).unwrap(),
             Self::FullDisk => drop(cluster.shell(VICTIM, &format!("rm {DATA_ROOT}/ballast"))),
+            Self::CrashesOnNode => drop(cluster.shell(VICTIM, &format!("rm {NODE_FILES}/broken"))),
+            Self::MissingImage => site.require("service update -d --image redis:7 cache"),
             Self::TaskExits | Self::TaskHangs => {}
         }
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::clients::{CLIENTS, Client};
 use crate::site::NO_VERDICT;
-use crate::timeline::{Command, Goal, Problem, Timeline};
+use crate::timeline::{Command, Goal, Problem, Status, Timeline};
 
 /// The time that skep has to notice a change.
 pub const DETECTION: Duration = Duration::from_secs(15);
@@ -14,6 +14,9 @@ pub const DETECTION: Duration = Duration::from_secs(15);
 pub const LONGEST_OUTAGE: Duration = DETECTION.saturating_add(Duration::from_secs(10));
 /// The requests in this time before and after a command show whether a service served.
 const AROUND_COMMAND: Duration = Duration::from_secs(3);
+
+/// What tells an operator of problems, by name, and what it has said.
+type Source<'a> = (&'static str, &'a [Status]);
 
 pub struct Violation {
     pub invariant: u8,
@@ -41,9 +44,22 @@ pub fn check(timeline: &Timeline) -> Vec<Violation> {
         }));
     };
 
+    let sources = [
+        ("status", &*timeline.statuses),
+        ("the webhook", &*timeline.alerts),
+    ];
+    for source in sources {
+        add(34, "network", unnamed_problem(timeline, source));
+    }
     for client in &CLIENTS {
-        add(34, client.service, unnamed_outage(timeline, client));
-        add(34, client.service, false_alarm(timeline, client.service));
+        for source in sources {
+            add(34, client.service, unnamed_outage(timeline, source, client));
+            add(
+                34,
+                client.service,
+                false_alarm(timeline, source, client.service),
+            );
+        }
         for command in timeline.commands.iter().filter(|command| command.code == 0) {
             add(35, client.service, false_success(timeline, client, command));
         }
@@ -97,36 +113,50 @@ fn is_about(problem: &Problem, service: &str) -> bool {
         .starts_with(service)
 }
 
-fn unnamed_outage(timeline: &Timeline, client: &Client) -> Option<String> {
+fn unnamed_problem(timeline: &Timeline, (source, statuses): Source<'_>) -> Option<String> {
+    let name = timeline.hidden_problem?;
+    let mut problems = statuses.iter().flat_map(|status| &status.problems);
+    (!problems.any(|problem| problem.name == name)).then(|| format!("{source} never lists {name}"))
+}
+
+fn unnamed_outage(
+    timeline: &Timeline,
+    (source, statuses): Source<'_>,
+    client: &Client,
+) -> Option<String> {
     let explains = |problem: &Problem| {
         is_about(problem, client.service)
             || client.needs.is_some_and(|other| is_about(problem, other))
     };
     timeline.outages(client).iter().find_map(|outage| {
         // A status is wrong only if requests went on failing after it.
-        let silent = timeline.statuses.iter().find(|status| {
+        let silent = statuses.iter().find(|status| {
             status.started >= outage.first.at + DETECTION
                 && status.ended + AROUND_COMMAND <= outage.last.at
                 && !status.problems.iter().any(explains)
         })?;
         Some(format!(
-            "client {} fails from {:.1?}, and status does not say so at {:.1?}",
+            "client {} fails from {:.1?}, and {source} does not say so at {:.1?}",
             client.name, outage.first.at, silent.started
         ))
     })
 }
 
-fn false_alarm(timeline: &Timeline, service: &str) -> Option<String> {
+fn false_alarm(
+    timeline: &Timeline,
+    (source, statuses): Source<'_>,
+    service: &str,
+) -> Option<String> {
     let calls_it_down =
         |problem: &Problem| is_about(problem, service) && problem.severity == "critical";
-    let wrong = timeline.statuses.iter().find(|status| {
+    let wrong = statuses.iter().find(|status| {
         let time = status.started.saturating_sub(DETECTION)..status.ended + AROUND_COMMAND;
         let mut clients = CLIENTS.iter().filter(|client| client.service == service);
         status.problems.iter().any(calls_it_down)
             && clients.all(|client| !results(timeline, client, &time).contains(&false))
     })?;
     Some(format!(
-        "status calls it down at {:.1?}, while all requests succeed",
+        "{source} calls it down at {:.1?}, while all requests succeed",
         wrong.started
     ))
 }
@@ -207,7 +237,7 @@ mod tests {
     use std::io::ErrorKind;
 
     use super::*;
-    use crate::timeline::{Request, Status};
+    use crate::timeline::Request;
 
     /// A minute in which `web` fails in the seconds `failing`, and status calls it down in the seconds `listed`.
     fn minute(failing: Range<u64>, listed: Range<u64>) -> Timeline {
@@ -243,6 +273,13 @@ mod tests {
         timeline
     }
 
+    fn with_alerts(open: Range<u64>) -> Timeline {
+        Timeline {
+            alerts: minute(0..0, open).statuses,
+            ..minute(5..28, 19..30)
+        }
+    }
+
     fn with_command(failing: Range<u64>, goal: Goal, code: i32, output: &str) -> Timeline {
         let command = Command {
             line: String::new(),
@@ -266,6 +303,8 @@ mod tests {
             (minute(5..28, 0..0), Some(34)),
             (minute(5..10, 5..40), Some(34)),
             (minute(5..40, 10..40), Some(36)),
+            (with_alerts(19..30), None),
+            (with_alerts(10..22), Some(34)),
             (with_command(18..25, Goal::Other, 0, ""), Some(35)),
             (with_command(18..25, Goal::Other, 11, ""), None),
             (

@@ -18,6 +18,7 @@ mod invariants;
 mod operations;
 mod site;
 mod timeline;
+mod webhook;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
@@ -41,7 +42,7 @@ const LATEST_START_MS: u64 = 8000;
 /// `SKEP_LABS` limits how many of them have a lab at once.
 const THREADS: usize = 8;
 /// A prime, so that the pairs of a share differ in both parts.
-const SHARES: usize = 47;
+const SHARES: usize = 73;
 
 #[derive(Clone, Copy)]
 struct Pair {
@@ -87,6 +88,7 @@ fn record(site: &Site, pair: Pair, delay: Duration) -> Timeline {
         site.cluster.until("all clients are served", is_served);
 
         recorder.begin_fault();
+        recorder.edit().hidden_problem = pair.fault.hidden_problem();
         let fault = pair.fault.begin(scope, site);
         pause(delay);
         pair.operation.run(site, &recorder);

@@ -7,11 +7,12 @@ use skep_harness::cluster::{Cluster, pause};
 use skep_harness::packages;
 use skep_lab::DaemonStatus;
 
-use crate::site::{BYSTANDER, HOST, MANAGER, Site, VICTIM};
+use crate::site::{AS_STORE, BYSTANDER, HOST, MANAGER, SHARED_FLAGS, Site, VICTIM};
 use crate::timeline::{Command, Goal, Recorder};
 
 /// A setting that is newer than the version to which a rollback returns.
 const ALLOW_LIST: &str = "allow=10.9.0.0/16";
+const CHANGE_NETWORKS: &str = "service update --network-rm back --network-add name=back,alias=store,alias=redis --network-add other cache";
 const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
 
 /// Starts the daemon under a stand-in for systemd, so that SIGTERM means a shutdown of the machine.
@@ -36,10 +37,13 @@ pub enum Operation {
     GoodRelease,
     BadRelease,
     Dump,
+    Canary,
+    Networks,
+    BlueGreen,
 }
 
 impl Operation {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 17] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -54,6 +58,9 @@ impl Operation {
         Self::GoodRelease,
         Self::BadRelease,
         Self::Dump,
+        Self::Canary,
+        Self::Networks,
+        Self::BlueGreen,
     ];
 
     pub fn name(self) -> &'static str {
@@ -72,6 +79,9 @@ impl Operation {
             Self::GoodRelease => "good-release",
             Self::BadRelease => "bad-release",
             Self::Dump => "dump",
+            Self::Canary => "canary",
+            Self::Networks => "networks",
+            Self::BlueGreen => "blue-green",
         }
     }
 
@@ -133,22 +143,17 @@ impl Operation {
                     "backup config --repository {files}/repository --password-secret key"
                 ));
             }
+            Self::Networks => site.require("network create other"),
+            Self::BlueGreen => site.require(&format!(
+                "service create --name cache-green --replicas 0 --network {AS_STORE} {SHARED_FLAGS} redis:7"
+            )),
             _ => {}
         }
     }
 
     pub fn run(self, site: &Site, recorder: &Recorder) {
         let run = |line: &str, goal: Goal| {
-            let started = recorder.now();
-            let output = site.skep(line);
-            recorder.edit().commands.push(Command {
-                line: line.to_owned(),
-                goal,
-                started,
-                ended: recorder.now(),
-                code: output.code,
-                output: output.out + &output.err,
-            });
+            record(site, recorder, line, goal);
         };
         match self {
             Self::Nothing => {}
@@ -196,6 +201,22 @@ impl Operation {
                     Goal::Other,
                 );
             }
+            Self::Canary => {
+                run(
+                    "service update --canary 1 --env-add VERSION=2 web",
+                    Goal::Other,
+                );
+                run("rollout promote web", Goal::Version("2"));
+            }
+            Self::Networks => run(CHANGE_NETWORKS, Goal::Serve("cache")),
+            Self::BlueGreen => {
+                if record(site, recorder, "service scale cache-green=1", Goal::Other) == 0 {
+                    run(
+                        "service update --network-rm back --network-add back cache",
+                        Goal::Other,
+                    );
+                }
+            }
         }
     }
 
@@ -211,6 +232,21 @@ impl Operation {
             _ => {}
         }
     }
+}
+
+/// Runs a command, and returns its exit code.
+fn record(site: &Site, recorder: &Recorder, line: &str, goal: Goal) -> i32 {
+    let started = recorder.now();
+    let output = site.skep(line);
+    recorder.edit().commands.push(Command {
+        line: line.to_owned(),
+        goal,
+        started,
+        ended: recorder.now(),
+        code: output.code,
+        output: output.out + &output.err,
+    });
+    output.code
 }
 
 fn shut_down(cluster: &Cluster) {

@@ -28,7 +28,9 @@ pub const NO_VERDICT: i32 = 124;
 
 const APP: &str = "localhost/shop:1";
 const DATABASE_WITH_VOLUME: &str = "localhost/postgres:volume";
-const SHARED_FLAGS: &str =
+/// The application finds Redis by this alias.
+pub const AS_STORE: &str = "name=back,alias=store";
+pub const SHARED_FLAGS: &str =
     "--restart-delay 1s --update-monitor 2s --rollback-monitor 1s --stop-grace-period 3s";
 const HEALTH_FLAGS: &str = "--health-interval 2s --health-timeout 2s --health-retries 2 --health-start-period 60s \
                             --health-start-interval 500ms";
@@ -42,6 +44,8 @@ static IMAGES: LazyLock<[PathBuf; 3]> =
 
 /// Each node has its own.
 const DIRECTORY: &str = "/run/lab/store/rows";
+/// Each node has its own too. The application does not start if it finds a file `broken` there.
+pub const NODE_FILES: &str = "/run/lab/store/node";
 
 /// Where the database keeps its files.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -152,7 +156,7 @@ impl Site {
 
     fn prepare_storage(&self) {
         for node in [MANAGER, BYSTANDER, VICTIM] {
-            let create = format!("install -d -o 100 -g 100 -m 700 {DIRECTORY}");
+            let create = format!("install -d -o 100 -g 100 -m 700 {DIRECTORY}; mkdir {NODE_FILES}");
             self.cluster.shell(node, &create);
         }
         if self.layout.storage == Storage::ImageVolume {
@@ -180,24 +184,20 @@ impl Site {
         } else {
             "stop-first"
         };
-        let create = |line: &str| {
-            self.require(&format!(
-                "service create -d {SHARED_FLAGS} --network back {line}"
-            ))
-        };
+        let create = |line: &str| self.require(&format!("service create -d {SHARED_FLAGS} {line}"));
 
         self.place("db", || self.require(&self.database("db", "-d")));
         self.place("cache", || {
             create(&format!(
-                "--name cache --publish {CACHE_PORT}:{CACHE_PORT} --update-order {order} redis:7"
+                "--name cache --network {AS_STORE} --publish {CACHE_PORT}:{CACHE_PORT} --update-order {order} redis:7"
             ));
         });
         create(&format!(
-            "--name agent --mode global --publish {AGENT_PORT}:80 skep/hello"
+            "--name agent --network back --mode global --publish {AGENT_PORT}:80 skep/hello"
         ));
         create(&format!(
-            "--name web --replicas 3 --publish {WEB_PORT}:80 --route http://{HOST},port=80 --env VERSION=1 \
-             --env NODE={{{{.Node.Hostname}}}} --update-order {order} \
+            "--name web --network back --replicas 3 --publish {WEB_PORT}:80 --route http://{HOST},port=80 --env VERSION=1 \
+             --env NODE={{{{.Node.Hostname}}}} --update-order {order} --mount type=bind,source={NODE_FILES},target=/node,readonly \
              {HEALTH_FLAGS} --health-cmd 'busybox wget -qO- http://127.0.0.1/health' {APP}"
         ));
         for service in ["db", "cache", "agent", "web"] {
@@ -219,7 +219,7 @@ impl Site {
         let directory = self.files.path();
         fs::write(directory.join("stack.yaml"), include_str!("stack.yaml")).unwrap();
         let variables = format!(
-            "APP={APP}\nHOST={HOST}\nPORT={WEB_PORT}\nORDER={order}\nWEB={web}\nWORKER={worker}\n"
+            "APP={APP}\nHOST={HOST}\nPORT={WEB_PORT}\nORDER={order}\nWEB={web}\nWORKER={worker}\nNODE_FILES={NODE_FILES}\n"
         );
         fs::write(directory.join("stack.env"), variables).unwrap();
         format!(

@@ -14,6 +14,7 @@ services:
     <<: *app
     environment: [VERSION=$WEB, "NODE={{.Node.Hostname}}"]
     ports: ["$PORT:80"]
+    volumes: ["$NODE_FILES:/node:ro"]
     depends_on: {migrate: {condition: service_completed_successfully}}
     deploy: {<<: *deploy, replicas: 3}
     x-skep: {routes: ["http://$HOST,port=80"]}

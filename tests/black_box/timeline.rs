@@ -74,6 +74,11 @@ pub struct Timeline {
     pub fault_ended: Duration,
     pub requests: Vec<Request>,
     pub statuses: Vec<Status>,
+    /// For each of those, the problems whose start the webhook had got, and not their end.
+    pub alerts: Vec<Status>,
+    pub open_alerts: Vec<Problem>,
+    /// A problem that fails no request, and must be listed all the same.
+    pub hidden_problem: Option<&'static str>,
     pub commands: Vec<Command>,
     /// The subscribers that still wait on a task that is gone.
     pub stranded: Vec<&'static str>,
@@ -152,30 +157,8 @@ impl fmt::Display for Timeline {
             lines.push((first.at, text));
         }
 
-        let title = |problem: &Problem| {
-            format!(
-                "{} {} of {}",
-                problem.severity, problem.name, problem.object
-            )
-        };
-        let mut before = Vec::new();
-        for status in &self.statuses {
-            let titles = Vec::from_iter(status.problems.iter().map(title));
-            for problem in status
-                .problems
-                .iter()
-                .filter(|problem| !before.contains(&title(problem)))
-            {
-                lines.push((
-                    status.ended,
-                    format!("status + {}: {}", title(problem), problem.cause),
-                ));
-            }
-            for gone in before.iter().filter(|title| !titles.contains(title)) {
-                lines.push((status.ended, format!("status - {gone}")));
-            }
-            before = titles;
-        }
+        lines.extend(changes("status", &self.statuses));
+        lines.extend(changes("webhook", &self.alerts));
 
         lines.sort_by_key(|(at, _)| *at);
         for (at, text) in lines {
@@ -183,6 +166,36 @@ impl fmt::Display for Timeline {
         }
         Ok(())
     }
+}
+
+/// Describes when each problem appeared and disappeared.
+fn changes(source: &str, statuses: &[Status]) -> Vec<(Duration, String)> {
+    let mut lines = Vec::new();
+    let title = |problem: &Problem| {
+        format!(
+            "{} {} of {}",
+            problem.severity, problem.name, problem.object
+        )
+    };
+    let mut before = Vec::new();
+    for status in statuses {
+        let titles = Vec::from_iter(status.problems.iter().map(title));
+        for problem in status
+            .problems
+            .iter()
+            .filter(|problem| !before.contains(&title(problem)))
+        {
+            lines.push((
+                status.ended,
+                format!("{source} + {}: {}", title(problem), problem.cause),
+            ));
+        }
+        for gone in before.iter().filter(|title| !titles.contains(title)) {
+            lines.push((status.ended, format!("{source} - {gone}")));
+        }
+        before = titles;
+    }
+    lines
 }
 
 /// Collects a timeline from many threads.

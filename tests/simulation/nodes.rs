@@ -35,6 +35,11 @@ fn wanted_on(bench: &Bench, node: NodeId) -> Vec<Arc<Task>> {
     bench.tasks(|task| task.node == Some(node) && task.desired <= TaskState::Running)
 }
 
+fn pass_monitor_time(bench: &mut Bench) {
+    bench.now += 5_000;
+    bench.settle();
+}
+
 #[test]
 fn a_surge_drain_stops_a_task_only_when_its_replacement_runs() {
     let mut bench = two();
@@ -47,6 +52,8 @@ fn a_surge_drain_stops_a_task_only_when_its_replacement_runs() {
     assert_eq!(running(&bench), 2);
     one_task_per_slot_is_to_run(&bench.state, &bench.state).unwrap();
     bench.run();
+    assert_eq!(bench.places(), [1, 2, 2], "the new one may still crash");
+    pass_monitor_time(&mut bench);
     assert_eq!(bench.places(), [2, 2]);
     assert_eq!(running(&bench), 2);
 }
@@ -69,6 +76,7 @@ fn a_surge_whose_replacement_fails_keeps_the_old_task_and_tries_again() {
     assert_eq!(bench.places(), [1, 2]);
     assert_eq!(running(&bench), 1);
     bench.run();
+    pass_monitor_time(&mut bench);
     assert_eq!(bench.places(), [2]);
 }
 
@@ -464,5 +472,6 @@ fn a_drain_moves_tasks_with_networks_and_reservations() {
     bench.join(builders::up_node(3));
     bench.settle();
     bench.run();
+    pass_monitor_time(&mut bench);
     assert_eq!(bench.places(), [2, 3]);
 }

@@ -5,7 +5,7 @@ use skep_harness::world::simulate_with_pauses;
 use crate::seeds::Seeds;
 
 /// Seeds in the quick tier.
-pub const SEEDS: u64 = 5;
+pub const SEEDS: u64 = 9;
 
 #[test]
 fn a_paused_task_is_stopped_only_for_a_replacement_that_runs() {

@@ -263,6 +263,7 @@ fn a_drain_waits_until_the_replacement_listens_or_its_time_is_over() {
         };
         run(&mut bench, closed(59));
         assert_eq!(bench.running(1), 2);
+        bench.now += u64::try_from(config().monitor.as_millis()).unwrap();
         run(&mut bench, last);
         assert_eq!(bench.task(&old).desired, TaskState::Shutdown);
     }

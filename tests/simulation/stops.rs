@@ -206,7 +206,7 @@ fn a_rollback_during_a_drain_moves_the_old_version() {
         bench.settle();
         let back = rolled_back(&bench.state, &bench.service(), None, Author::default());
         bench.put(Change::PutService(back.unwrap().into()));
-        bench.converge();
+        bench.converge_past_first_batch();
         assert_eq!(
             (bench.places(), bench.running(bench.service().template)),
             (vec![2], 1)

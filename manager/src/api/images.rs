@@ -327,11 +327,13 @@ impl Control {
             return Ok(());
         }
         match self.ask(name, options, true).await {
-            Ok(found) if Some(found.digest) != *digest => Err(Status::failed_precondition(format!(
-                "the service runs the image \"{name}\" that was built or loaded on a manager, and its registry has another \
+            Ok(found) if Some(found.digest) != *digest => {
+                Err(Status::failed_precondition(format!(
+                    "the service runs the image \"{name}\" that was built or loaded on a manager, and its registry has another \
                  one. To deploy the registry's, run on a manager: skep pull {name}. To keep this one, push it, or pass \
                  --resolve-image changed"
-            ))),
+                )))
+            }
             _ => Ok(()),
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use skep_proto::assignment::{
     AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, SlotData,
 };
+use skep_proto::backup::is_bind;
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
@@ -87,10 +88,23 @@ pub fn empty_assignment(state: &State, term: u64) -> Assignment {
     }
 }
 
-/// Returns `None` for a task that the node should delete: it has terminated and is marked for removal.
+/// Whether a restore has yet to install a directory that a new task mounts. Its node would reject the task without it.
+fn awaits_directory(state: &State, task: &Task) -> bool {
+    let is_restored = |name: &String| {
+        is_bind(name)
+            && task
+                .node
+                .is_some_and(|node| state.restore_into(node, name).is_some())
+    };
+    task.status.state == TaskState::Assigned
+        && task.desired <= TaskState::Running
+        && state.volumes_of(task.id).iter().any(is_restored)
+}
+
+/// Returns `None` for a task that the node should not have: it has terminated and is marked for removal, or is not due.
 fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
     let ended = task.status.state.ended();
-    if ended && task.desired == TaskState::Remove {
+    if ended && task.desired == TaskState::Remove || awaits_directory(state, task) {
         return None;
     }
     let service = state.service(task.service)?;

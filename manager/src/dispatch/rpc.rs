@@ -504,6 +504,7 @@ fn decode_message(message: wire::WorkerMessage) -> Result<Option<FromWorker>, Wi
         Some(Message::Probes(report)) => Some(FromWorker::Probes(ProbeReport {
             unreachable: probed_ids(&report.unreachable, "probes.unreachable")?,
             lossy: probed_ids(&report.lossy, "probes.lossy")?,
+            narrow: probed_ids(&report.narrow, "probes.narrow")?,
             exited: probed_ids(&report.exited, "probes.exited")?,
             silent_tasks: Vec::new(),
             has_slow_disk: report.slow_disk,

@@ -115,3 +115,6 @@ fn apply(state: &mut State, time: ClusterTime, changes: Vec<Change>) {
     };
     state.apply(state.applied().saturating_add(1), &entry);
 }
+
+#[cfg(test)]
+mod tests;

@@ -25,7 +25,7 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
             .entry(id)
             .or_insert_with(|| Slots::These(BTreeSet::new()));
     }
-    for (id, slot) in trial::handovers(&draft.state).chain(port_handovers(&draft.state)) {
+    for (id, slot) in trial::handovers(&draft.state).chain(timed_handovers(&draft.state)) {
         let slots = services
             .entry(id)
             .or_insert_with(|| Slots::These(BTreeSet::new()));
@@ -179,12 +179,12 @@ fn open_slots(state: &State, service: &Service, replicas: u32) -> Vec<Slot> {
 }
 
 /// Returns the slots in which time alone may let a task take over.
-fn port_handovers(state: &State) -> impl Iterator<Item = (ServiceId, Slot)> {
+fn timed_handovers(state: &State) -> impl Iterator<Item = (ServiceId, Slot)> {
     state.all_doubled().filter(|(id, slot)| {
         state.service(*id).is_some_and(|service| {
             state
                 .tasks_in(*id, *slot)
-                .any(|task| state.port_wait(service, task).is_some())
+                .any(|task| state.is_draining(task) || state.port_wait(service, task).is_some())
         })
     })
 }
@@ -216,12 +216,30 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
                 .iter()
                 .all(|new| draft.is_still_needed(service, old, new))
         });
+        let is_proven = !leaving.iter().any(|old| draft.state.is_draining(old))
+            || steady
+                .iter()
+                .any(|new| has_proved_itself(draft, service, new));
         let mut guard = draft.guard();
-        leaving.retain(|task| guard.check(task, Purpose::Handover).is_ok());
+        leaving.retain(|task| {
+            (is_proven || !(draft.state.is_draining(task) && guard.is_healthy(task)))
+                && guard.check(task, Purpose::Handover).is_ok()
+        });
         for task in leaving {
             draft.replace(task.id, update::target_revision(service));
         }
     }
+}
+
+/// Whether a task has outlasted the monitor time. A drain waits for that, because it cannot be rolled back.
+fn has_proved_itself(draft: &mut Draft<'_>, service: &Service, task: &Task) -> bool {
+    attempt::stable_at(&draft.state, service, task).is_some_and(|at| {
+        if at > draft.now {
+            draft.wake(at);
+            return false;
+        }
+        draft.confirms(task, at)
+    })
 }
 
 /// Where a paused update has left a new task beside an old one, only the old one is known to serve. If that has to go,

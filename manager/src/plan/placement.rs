@@ -3,7 +3,7 @@
 //! Spread preferences select a group of nodes. Within it, nodes with five failures of the service in five minutes rank
 //! last; then nodes rank by affinity preferences, fewest tasks of the service, least reserved resources, fewest tasks, and
 //! id. `binpack` ranks by the most reserved resources and tasks instead. A slot avoids the nodes that have just rejected
-//! its tasks, and those on which its task would not serve.
+//! or crashed its tasks, and those on which its task would not serve.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,8 +23,8 @@ use super::filter::{self, Unfit, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
 use super::volumes::{self, Placement};
-use super::{bind_mounts, predecessors, preempt, silent_peers, update, volume_move};
-use crate::state::{Change, FAILURES_KEPT, Load, State};
+use super::{attempt, bind_mounts, predecessors, preempt, silent_peers, update, volume_move};
+use crate::state::{Change, FAILURES_KEPT, Load, STEADY_AFTER, State};
 
 /// How long a service's failures on a node count against it.
 const FAILURE_WINDOW: Duration = Duration::from_secs(300);
@@ -338,13 +338,24 @@ fn candidates(
     (found, turned_away)
 }
 
-/// Returns the nodes on which recent tasks of this slot and version could not be started. The cause is often the node's: a
-/// full disk, a missing device or path, a registry that it cannot reach.
+/// Returns the nodes on which recent tasks of this slot and version could not be started, or crashed early after one had
+/// worked elsewhere. The cause is often the node's: a full disk, a missing device or path, a registry that it cannot reach.
 fn rejected_by(state: &State, task: &Task, now: ClusterTime) -> BTreeSet<NodeId> {
-    let earlier = state.tasks_in(task.service, task.slot);
-    let rejected = earlier.filter(|other| {
-        other.status.state == TaskState::Rejected
-            && other.template == task.template
+    let earlier = || {
+        let all = state.tasks_in(task.service, task.slot);
+        all.filter(|other| other.template == task.template)
+    };
+    let crashed_early = |other: &Task| {
+        other.status.state == TaskState::Failed
+            && attempt::lifetime(state, other) < Some(STEADY_AFTER)
+    };
+    let worked = earlier()
+        .filter(|other| state.times(other.id).running.is_some() && !crashed_early(other))
+        .max_by_key(|other| other.created);
+    let rejected = earlier().filter(|other| {
+        (other.status.state == TaskState::Rejected
+            || crashed_early(other)
+                && worked.is_some_and(|it| it.node != other.node && it.created <= other.created))
             && (state.times(other.id).ended).is_some_and(|at| now.since(at) < FAILURE_WINDOW)
     });
     rejected.filter_map(|other| other.node).collect()

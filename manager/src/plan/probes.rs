@@ -12,6 +12,8 @@ use crate::state::State;
 pub(crate) struct ProbeReport {
     pub(crate) unreachable: Vec<NodeId>,
     pub(crate) lossy: Vec<NodeId>,
+    /// The nodes that answer only small probes.
+    pub(crate) narrow: Vec<NodeId>,
     /// Tasks on other nodes that have never answered.
     pub(crate) silent_tasks: Vec<TaskId>,
     /// Tasks on other nodes whose standby process says that they have exited.

@@ -317,8 +317,11 @@ impl<'a> Guard<'a> {
         if has_started && attempt::runs_once(state, task) && !service.spec.mode.is_global() {
             return Err(Refusal::RunsOnce);
         }
-        if !is_replicated || !self.is_healthy(task) {
+        if !self.is_healthy(task) {
             return Ok(());
+        }
+        if !is_replicated {
+            return self.check_others_have_left(task);
         }
         let mut slot = state.tasks_in(service.id, task.slot);
         let has_successor = slot.any(|it| it.id != task.id && it.desired <= TaskState::Running);
@@ -340,6 +343,20 @@ impl<'a> Guard<'a> {
             self.check_other_nodes(service, spec, task, BTreeMap::new())?;
             self.check_image(service, (template, spec), task)
         })
+    }
+
+    /// A global task may serve the others on its node, as a log shipper or a proxy does.
+    fn check_others_have_left(&self, task: &Task) -> Result<(), Refusal> {
+        let state = self.state;
+        let node = task.node.filter(|_| state.is_draining(task));
+        let mut there = node.into_iter().flat_map(|node| state.tasks_on(node));
+        let is_needed = there.any(|other| {
+            matches!(other.slot, Slot::Replica(_)) && other.status.state == TaskState::Running
+        });
+        if is_needed {
+            return Err(Refusal::OthersLeaveFirst);
+        }
+        Ok(())
     }
 
     /// Refuses to restart a task elsewhere while the failures of its service suggest that it would not come back.

@@ -31,6 +31,7 @@ kinds! {
     CANNOT_ENCRYPT = "cannot-encrypt",
     PEERS_UNREACHABLE = "peers-unreachable",
     PACKET_LOSS = "packet-loss",
+    LARGE_PACKETS_LOST = "large-packets-lost",
     FIREWALL = "firewall",
     PORT_BLOCKED = "port-blocked",
     PORT_UNFILTERED = "port-unfiltered",

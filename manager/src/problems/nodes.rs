@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use skep_proto::host_problem::HostProblem;
+use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
 
 use super::kind;
 use super::report::{Report, Subject, listed, node_reference};
 use crate::plan::Unresponsive;
-use crate::plan::probes::FaultyPaths;
+use crate::plan::probes::{FaultyPaths, ProbeReport};
 
 /// The time that a node has from joining to its first session.
 const JOIN_GRACE_MS: u64 = 60_000;
@@ -110,26 +111,28 @@ fn network(report: &mut Report<'_>, node: &Node) {
     }
 }
 
-/// Reports the end of each lossy path that has more of them, or both.
-fn packet_loss(report: &mut Report<'_>) {
+/// Returns the end of each faulty path that has more of them, or both, with the names of its peers.
+fn faulty_ends<'a>(
+    report: &Report<'a>,
+    blamed: fn(&ProbeReport) -> Vec<NodeId>,
+) -> Vec<(&'a Node, String)> {
     let state = report.state;
-    let paths = FaultyPaths::of(
-        &report.facts.probes,
-        &|probes| probes.lossy.clone(),
-        &|node| !state.is_down(node),
-    );
-    for node in paths.nodes().filter_map(|id| state.node(id)) {
-        if paths
-            .peers(node.id)
-            .all(|peer| paths.count(peer) > paths.count(node.id))
-        {
-            continue;
-        }
-        let peers = Vec::from_iter(paths.peers(node.id).map(|peer| state.host(peer)));
-        let cause = format!(
-            "packets between it and {} keep getting lost",
-            listed(&peers)
-        );
+    let paths = FaultyPaths::of(&report.facts.probes, &blamed, &|node| !state.is_down(node));
+    let ends = paths.nodes().filter(|node| {
+        paths
+            .peers(*node)
+            .any(|peer| paths.count(peer) <= paths.count(*node))
+    });
+    let named = ends.filter_map(|node| {
+        let peers = Vec::from_iter(paths.peers(node).map(|peer| state.host(peer)));
+        Some((&**state.node(node)?, listed(&peers)))
+    });
+    named.collect()
+}
+
+fn packet_loss(report: &mut Report<'_>) {
+    for (node, peers) in faulty_ends(report, |probes| probes.lossy.clone()) {
+        let cause = format!("packets between it and {peers} keep getting lost");
         let advice = format!(
             "to look for errors and drops, run on {}",
             node.description.hostname
@@ -137,6 +140,13 @@ fn packet_loss(report: &mut Report<'_>) {
         report
             .add(kind::PACKET_LOSS, Subject::Node(node), &cause)
             .advise(&advice, "ip -s link");
+    }
+    for (node, peers) in faulty_ends(report, |probes| probes.narrow.clone()) {
+        let cause =
+            format!("only small packets pass between it and {peers}, so large responses hang");
+        report
+            .add(kind::LARGE_PACKETS_LOST, Subject::Node(node), &cause)
+            .advise("to find the size that passes", "skep network doctor");
     }
 }
 

@@ -249,6 +249,12 @@ struct Remaining<'a> {
     failures: Vec<String>,
 }
 
+fn uses_changed_file(state: &State, release: &Release, name: &str) -> bool {
+    history::service(state, release, name).is_some_and(|service| {
+        uses(&service.spec.task).any(|(file, _)| files::is_changed(state, release, file))
+    })
+}
+
 impl Pass<'_> {
     /// Takes the next step of a rollback, if one is due.
     pub(super) fn roll_back(&mut self, release: &Release) -> Option<LogEntry> {
@@ -274,17 +280,11 @@ impl Pass<'_> {
             .iter()
             .map(|member| (&member.name, &member.depends_on[..]));
         // A failed release has changed a service outside its files only by a secret or config.
-        let state = self.state;
-        let is_affected = |name: &str| {
-            release.spec.rollback_to.is_some()
-                || history::service(state, release, name).is_some_and(|service| {
-                    uses(&service.spec.task)
-                        .any(|(file, _)| files::is_changed(state, release, file))
-                })
-        };
-        let others = versions
-            .keys()
-            .filter(|name| release.member(name).is_none() && is_affected(name));
+        let others = versions.keys().filter(|name| {
+            release.member(name).is_none()
+                && (release.spec.rollback_to.is_some()
+                    || uses_changed_file(self.state, release, name))
+        });
 
         let mut remaining = Remaining::default();
         for (name, dependencies) in members.chain(others.map(|name| (name, &[][..]))) {

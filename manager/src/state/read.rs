@@ -59,18 +59,20 @@ impl State {
     /// Whether a task runs on a node that surges, or is being moved: it is ended once its replacement runs, not before.
     /// Tasks of jobs and those that belong to their node have no replacement to wait for.
     pub fn gives_way(&self, task: &Task) -> bool {
-        let surges = |id| {
-            let node = self.nodes.get(&id);
-            node.is_some_and(|node| node.spec.availability == Availability::Surge)
-        };
         task.status.state == TaskState::Running
             && self.services.get(&task.service).is_some_and(|service| {
                 matches!(service.spec.mode, Mode::Replicated { .. })
                     && (service.moving.contains(&task.id)
-                        || task.node.is_some_and(surges)
+                        || self.is_draining(task)
                         || self.is_evacuated(task)
                         || self.index.strays.contains(&task.id))
             })
+    }
+
+    /// Whether the node of a task is being drained without force.
+    pub(crate) fn is_draining(&self, task: &Task) -> bool {
+        let node = task.node.and_then(|id| self.nodes.get(&id));
+        node.is_some_and(|node| node.spec.availability == Availability::Surge)
     }
 
     /// All nodes, ascending by id.

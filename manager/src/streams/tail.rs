@@ -1,4 +1,4 @@
-//! Keeps the last lines of merged logs. Pure.
+//! Keeps the last lines of merged logs.
 
 use std::collections::VecDeque;
 

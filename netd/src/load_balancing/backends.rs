@@ -163,6 +163,8 @@ fn of_networks(view: &View, scope: &Scope) -> Backends {
         if let Some(vip) = vip.filter(|_| has_run && !is_sampled) {
             let live = all.iter().filter(|one| one.state == EndpointState::Live);
             backing.balanced.add_vip(vip, live.map(|one| one.address));
+        } else if let Some(vip) = vip.filter(|_| all.is_empty()) {
+            backing.balanced.add_empty_vip(vip);
         }
     }
     backing

@@ -29,6 +29,18 @@ impl Echo {
         self.frame(ECHO_REQUEST, source_mac, Mac::of_address(self.target), node)
     }
 
+    /// Like [`Self::request`], padded to a packet of `mtu` bytes. Zeros do not change the ICMP checksum.
+    pub fn full_request(self, source_mac: Mac, node: u16, mtu: u16) -> Vec<u8> {
+        let mut frame = self.request(source_mac, node);
+        frame[16..18].copy_from_slice(&mtu.to_be_bytes());
+        frame[24..26].fill(0);
+        let sum = checksum(&frame[IP..ICMP]);
+        frame[24..26].copy_from_slice(&sum);
+        let mut frame = frame.to_vec();
+        frame.resize(IP + usize::from(mtu), 0);
+        frame
+    }
+
     /// Returns the reply to a request of the node with this number.
     pub fn reply(self, source_mac: Mac, target_mac: Mac, node: u16) -> [u8; LEN] {
         let reversed = Self {
@@ -67,6 +79,11 @@ impl Echo {
             sequence: u16::from_be_bytes([frame[40], frame[41]]),
         })
     }
+}
+
+/// Whether these are the first bytes of a longer frame.
+pub fn is_padded(frame: &[u8; LEN]) -> bool {
+    usize::from(u16::from_be_bytes([frame[16], frame[17]])) > LEN - IP
 }
 
 /// The Internet checksum of an even number of bytes.

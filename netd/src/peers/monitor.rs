@@ -6,6 +6,8 @@
 //! A container may ignore pings. Its silence therefore counts only if a task of its service has answered. Other
 //! silent tasks are left to the leader, which knows their specs.
 
+mod full_size;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -120,6 +122,8 @@ struct Path {
     hastened_until: u64,
     /// It has been left out of a round since its last reply, which is therefore no evidence.
     is_skipped: bool,
+    /// The probes of full size that were sent since the last reply to one.
+    full_probes: u8,
 }
 
 impl Path {
@@ -342,6 +346,9 @@ pub struct Monitor {
     is_at_rest: bool,
     /// When to look for traffic again.
     busy_until: u64,
+    /// The value of `elapsed_rounds` at the last probe of full size, and how many paths have had their turn for one.
+    last_full: usize,
+    full_turns: usize,
     targets: Targets,
     paths: BTreeMap<PeerPath, Path>,
 }

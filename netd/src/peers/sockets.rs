@@ -24,6 +24,7 @@ struct BridgeSocket {
     /// The inode of its namespace, which differs if the network has left the node and returned.
     inode: Option<u64>,
     traffic: Option<Traffic>,
+    mtu: u16,
 }
 
 #[derive(Default)]
@@ -61,7 +62,8 @@ impl Sockets {
                 .remove(&network.id)
                 .filter(|open| open.inode == inode)
             {
-                self.open.insert(network.id, kept);
+                let mtu = network.mtu;
+                self.open.insert(network.id, BridgeSocket { mtu, ..kept });
                 continue;
             }
             match kernel.probe_socket(&ns).await {
@@ -74,6 +76,7 @@ impl Sockets {
                             socket,
                             inode,
                             traffic,
+                            mtu: network.mtu,
                         },
                     );
                 }
@@ -115,17 +118,29 @@ impl Sockets {
         self.open.len() == before
     }
 
+    /// Sends a probe of full size. Returns `false` if this node refuses it, as it does while the MTU changes.
+    pub(super) fn send_full(&self, request: Request) -> bool {
+        self.open.get(&request.network).is_some_and(|open| {
+            let Request {
+                echo, source_mac, ..
+            } = request;
+            let frame = echo.full_request(source_mac, self.number, open.mtu);
+            open.socket.send(&frame).is_ok()
+        })
+    }
+
     /// Whether the networks have sent nothing but probes to other nodes since the last call.
     pub(super) fn are_quiet(&mut self) -> bool {
         let mut are_quiet = true;
         for open in self.open.values_mut() {
-            are_quiet &= open.traffic.as_mut().is_some_and(Traffic::is_quiet);
+            let mtu = open.mtu;
+            are_quiet &= open.traffic.as_mut().is_some_and(|it| it.is_quiet(mtu));
         }
         are_quiet
     }
 
-    /// Passes on the replies that have arrived.
-    pub(super) fn receive(&self, mut note: impl FnMut(NetworkId, Echo)) {
+    /// Passes on the replies that have arrived, and whether they are of full size.
+    pub(super) fn receive(&self, mut note: impl FnMut(NetworkId, Echo, bool)) {
         let mut frame = [0; frame::LEN];
         for (network, open) in &self.open {
             for _ in 0..MAX_REPLIES {
@@ -133,7 +148,7 @@ impl Sockets {
                     Ok(length) => {
                         if let Some(echo) = Echo::of_reply(&frame).filter(|_| length == frame::LEN)
                         {
-                            note(*network, echo);
+                            note(*network, echo, frame::is_padded(&frame));
                         }
                     }
                     Err(_) => break,

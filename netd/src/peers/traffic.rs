@@ -9,6 +9,8 @@ use crate::names::TUNNEL_PREFIX;
 const ETHERNET_HEADER: usize = 14;
 /// The counters of what an interface has received come first.
 const RECEIVED_COLUMNS: usize = 8;
+/// More packets of full size between two looks are traffic.
+const MAX_PADDED: usize = 4;
 
 #[derive(Clone, Copy, Default)]
 struct Sent {
@@ -30,13 +32,17 @@ impl Sent {
         Some(total)
     }
 
-    /// Probes and their replies have one size. Whether it counts with the Ethernet header depends on the kernel.
-    fn has_only_probes_since(self, before: Self) -> bool {
+    /// Probes and their replies have one size, but for a few that are padded to the MTU. Whether the Ethernet header counts
+    /// depends on the kernel.
+    fn has_only_probes_since(self, before: Self, mtu: u16) -> bool {
         let packets = self.packets.wrapping_sub(before.packets);
+        let bytes = self.bytes.wrapping_sub(before.bytes);
         let sizes = [frame::LEN, frame::LEN - ETHERNET_HEADER];
-        sizes
-            .iter()
-            .any(|size| packets.checked_mul(*size) == self.bytes.checked_sub(before.bytes))
+        let padding = (usize::from(mtu) + ETHERNET_HEADER).saturating_sub(frame::LEN);
+        (0..=packets.min(MAX_PADDED)).any(|padded| {
+            let rest = bytes.checked_sub(padded * padding);
+            sizes.iter().any(|size| packets.checked_mul(*size) == rest)
+        })
     }
 }
 
@@ -58,7 +64,7 @@ impl Traffic {
     }
 
     /// Whether only probes were sent since the last call.
-    pub(super) fn is_quiet(&mut self) -> bool {
+    pub(super) fn is_quiet(&mut self, mtu: u16) -> bool {
         let mut text = Vec::with_capacity(self.text.len());
         let mut page = [0; 4096];
         loop {
@@ -74,7 +80,9 @@ impl Traffic {
 
         self.text = text;
         let sent = str::from_utf8(&self.text).ok().and_then(Sent::parse);
-        sent.is_some_and(|sent| sent.has_only_probes_since(std::mem::replace(&mut self.last, sent)))
+        sent.is_some_and(|sent| {
+            sent.has_only_probes_since(std::mem::replace(&mut self.last, sent), mtu)
+        })
     }
 }
 
@@ -88,6 +96,8 @@ mod tests {
             (0, 0, true),
             (640, 20, true),
             (920, 20, true),
+            (640 + 1450, 21, true),
+            (5 * 1450, 5, false),
             (700, 21, false),
             (994, 21, false),
         ] {
@@ -97,7 +107,7 @@ mod tests {
             assert_eq!(
                 Sent::parse(&text)
                     .unwrap()
-                    .has_only_probes_since(Sent::default()),
+                    .has_only_probes_since(Sent::default(), 1450),
                 is_quiet
             );
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use skep_proto::spec::Protocol;
 
-use super::expressions::load;
+use super::expressions::{chain, load, protocol, rule, verdict_map};
 use super::{IP, TCP, UDP};
 use crate::nft::{Datum, Edit, Expr, Header, Key, Meta, Reg, Table, Value};
 
@@ -18,6 +18,9 @@ const CHOICES: &str = "choices";
 const TARGETS: &str = "targets";
 /// The map of destinations that only tasks may answer, never the node or another holder of the address.
 const TAKEN: &str = "taken";
+/// The map of the VIPs whose services have no tasks, and the chain that it leads to.
+const EMPTY: &str = "empty";
+const REFUSE: &str = "refuse";
 /// A destination that loses this many targets at once leaves their slots in the map for now.
 const MIN_UNUSED: usize = 32;
 
@@ -38,6 +41,12 @@ impl BalanceTargets {
     pub fn add_vip(&mut self, vip: Ipv4Addr, tasks: impl IntoIterator<Item = Ipv4Addr>) {
         let tasks = tasks.into_iter().map(|task| task.octets().to_vec());
         Arc::make_mut(&mut self.targets).insert(vip.octets().to_vec(), tasks.collect());
+    }
+
+    /// Adds the VIP of a service without tasks. It refuses connections.
+    pub(crate) fn add_empty_vip(&mut self, vip: Ipv4Addr) {
+        let refuse = Datum::Goto(REFUSE.to_owned());
+        self.add_element(IP, EMPTY, vip.octets().to_vec(), refuse);
     }
 
     /// Adds the destinations of `other`.
@@ -435,6 +444,29 @@ pub(super) fn balance(edits: &mut Vec<Edit>, balanced: &BalanceTargets, balance:
 
 pub(super) fn follow(balance: BalanceKey) -> Vec<Expr> {
     look_up(balance, CHOICES)
+}
+
+/// Sends TCP connections to the VIP of a service without tasks to a port where nothing can listen, so that the kernel resets
+/// them. `reject` would need a further kernel module.
+pub(super) fn refuse_empty(from: &str) -> [Edit; 4] {
+    let immediate = |to, bytes: &[u8]| Expr::Immediate {
+        to: Reg(to),
+        bytes: bytes.to_vec(),
+    };
+    let nowhere = vec![
+        immediate(0, &Ipv4Addr::LOCALHOST.octets()),
+        immediate(1, &[0, 0]),
+        Expr::Dnat {
+            address: Reg(0),
+            port: Some(Reg(1)),
+        },
+    ];
+    [
+        verdict_map(IP, EMPTY, Key::Address),
+        chain(IP, REFUSE, None),
+        rule(IP, REFUSE, [protocol(TCP), nowhere].concat()),
+        rule(IP, from, look_up(BalanceKey::Vip, EMPTY)),
+    ]
 }
 
 /// Returns a rule that drops packets still addressed to a load-balanced destination.

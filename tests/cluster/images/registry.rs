@@ -157,6 +157,7 @@ fn a_push_or_a_pull_hands_a_name_back_to_its_registry() {
 }
 
 #[test]
+#[ignore = "slow tier"]
 fn a_loaded_name_does_not_hide_a_later_push_from_a_deploy() {
     let cluster = Cluster::up_with(SKEP, 1, 0, &["--insecure-registry=outside:5000"]);
     let mut registry = with_images(5000, Kind::Plain);

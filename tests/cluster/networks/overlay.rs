@@ -1,7 +1,8 @@
 //! One service name for three containers on three machines, over an overlay network.
 
 use std::collections::BTreeSet;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::io::ErrorKind;
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 
 use serde_json::Value;
 use skep_cli::demo::client;
@@ -89,6 +90,17 @@ fn one_name_resolves_to_three_containers_on_three_nodes() {
         "one of {addresses:?}"
     );
     assert!(inside(&cluster, &client, || client::resolve("no-such-name")).is_err());
+
+    cluster.skep_ok("node-1", "service scale web=0");
+    let vip = inside(&cluster, &client, || client::resolve("web")).unwrap();
+    cluster.until("a VIP without tasks refuses", || {
+        let connected = inside(&cluster, &client, || TcpStream::connect((vip, 80)));
+        connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+    });
+    cluster.skep_ok("node-1", "service scale web=1");
+    cluster.until("it serves again", || {
+        inside(&cluster, &client, || client::get((vip, 80).into())).is_ok()
+    });
 }
 
 #[test]

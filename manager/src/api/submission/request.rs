@@ -67,7 +67,8 @@ impl Submission {
             ..Self::default()
         };
 
-        let (mut index, mut size) = (0, 0);
+        let mut index = 0;
+        let mut size = 0;
         while let Some(message) = messages.message().await? {
             size += size_of::<WantedService>() + prost::Message::encoded_len(&message);
             limits::check(STACK_EXPANDED, "changes", size)?;

@@ -211,3 +211,35 @@ fn a_drill_or_a_restore_fails_if_its_service_gets_another_volume_during_the_down
         assert!(record(&world).drills.passed.is_none());
     }
 }
+
+#[test]
+fn a_node_gets_no_task_before_its_restored_directory() {
+    let mut world = new_world();
+    let bind = mount("type=bind,source=/srv/site,target=/site").unwrap();
+    world.update("app", |spec| spec.task.container.mounts.push(bind));
+    world.run(15);
+    let mut backup = snapshot("new", 0);
+    backup.sources.insert("/srv/site".to_owned(), 1);
+    let restore = plan_from(&world, "app", &backup).unwrap();
+    world.operate(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+    world.tick();
+
+    let fetched = Ok(BackupOutput::Fetched(BTreeMap::new()));
+    end(&mut world, BackupCall::Fetch(RESTORE), fetched);
+    let is_assigned = |task: &&Arc<Task>| task.status.state == TaskState::Assigned;
+    let new = (0..5).find_map(|_| {
+        let found = world.state.tasks().find(is_assigned).map(|task| task.id);
+        if found.is_none() {
+            world.tick();
+        }
+        found
+    });
+    let is_sent = |world: &World| {
+        let sent = crate::dispatch::assign(&world.state, NodeId::new(1), 1);
+        sent.tasks.contains_key(&new.unwrap())
+    };
+    assert!(!is_sent(&world));
+    world.tick();
+    install(&mut world);
+    assert!(is_sent(&world));
+}

@@ -63,6 +63,8 @@ pub(crate) enum Refusal {
     StandsIn,
     #[error("runs until its replacement does")]
     NotReplaced,
+    #[error("is global, and runs until the other tasks have left its node")]
+    OthersLeaveFirst,
     #[error("runs until slot {0} of its service has a healthy task")]
     Unavailable(Slot),
     #[error("is the last healthy task of its service, whose other tasks keep failing")]

@@ -55,7 +55,9 @@ pub(super) fn choose<'a>(
         }
         let old = tasks.running().or(tasks.old.first());
         let recovering = old.filter(|task| fallback::recovers(draft, service, update, task));
-        if recovering.is_some_and(|task| fallback::lacks_place(&guard, service, update, task)) {
+        if fallback::is_being_drained(&draft.state, &tasks.old)
+            || recovering.is_some_and(|task| fallback::lacks_place(&guard, service, update, task))
+        {
             batch.awaits_restart = true;
             continue;
         }

@@ -1,29 +1,46 @@
-//! Restarts the old version in a slot whose task ends while the new version has no node or no image. Pure.
+//! Restarts the old version in a slot whose task ends or is drained while the new version has no node or no image. Pure.
 //!
 //! An update normally takes such a slot at once. While a registry is down, each exit would then cost a replica.
 
 use std::sync::Arc;
+use std::time::Duration;
 
+use skep_proto::ids::TaskId;
 use skep_proto::service::{Service, Update};
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::time::ClusterTime;
 
 use super::prepare;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
 use crate::plan::stop::{Guard, Refusal};
-use crate::plan::{attempt, restart};
-use crate::state::Change;
+use crate::plan::{attempt, filter, restart, stop};
+use crate::state::{Change, State};
+
+/// A drain waits this long for a new task to be prepared. Then it moves the version that runs.
+const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
 
 /// Removes each new task that cannot start yet and whose predecessor has just exited or lost its node. The slot keeps its
 /// turn in the update.
 pub(in crate::plan) fn withdraw_unprepared(draft: &mut Draft<'_>) {
     let mut due = Vec::new();
+    let mut in_the_way = Vec::new();
     for service in draft.state.updating() {
         let Some(update) = service.updating() else {
             continue;
         };
         let slots = update.replacing.iter();
         due.extend(slots.filter_map(|slot| Some(unprepared(draft, service, update, *slot)?.id)));
+        let slots = update.replacing.iter();
+        in_the_way.extend(slots.filter_map(|slot| delays_drain(&draft.state, service, *slot)));
+    }
+    for (task, since) in in_the_way {
+        let at = since.after(DRAIN_PATIENCE);
+        if at > draft.now {
+            draft.wake(at);
+        } else if !due.contains(&task) {
+            due.push(task);
+        }
     }
     for task in due {
         draft.change(Change::SetDesired {
@@ -31,6 +48,41 @@ pub(in crate::plan) fn withdraw_unprepared(draft: &mut Draft<'_>) {
             desired: TaskState::Remove,
         });
     }
+}
+
+/// Returns the unprepared task that a drain waits for in a slot, with its creation, if the old version could move instead.
+fn delays_drain(state: &State, service: &Service, slot: Slot) -> Option<(TaskId, ClusterTime)> {
+    let tasks = state.tasks_in(service.id, slot);
+    let wanted = tasks.filter(|it| it.desired <= TaskState::Running);
+    let (new, old): (Vec<_>, Vec<_>) = wanted.partition(|it| it.template == service.template);
+    let ([new], [old]) = (new.as_slice(), old.as_slice()) else {
+        return None;
+    };
+    let spec = service.templates.get(&old.template)?;
+    let is_due = is_drained(state, old)
+        && new.status.state < TaskState::Ready
+        && !stop::stops_first(state, old)
+        && claim(state, service, slot) == Claim::Fill
+        && state
+            .nodes()
+            .any(|node| filter::unfit(state, service, spec, node).is_none());
+    is_due.then_some((new.id, new.created))
+}
+
+fn is_drained(state: &State, task: &Task) -> bool {
+    state.is_draining(task) && state.gives_way(task)
+}
+
+/// Whether a drain is moving the old version of a slot, whose wanted tasks of earlier specs are `old`. The update takes
+/// the slot after that, or once the move has failed.
+pub(super) fn is_being_drained(state: &State, old: &[Arc<Task>]) -> bool {
+    let takes_over = |task: &Arc<Task>| {
+        !state.gives_way(task)
+            && task.start_at.is_none()
+            && !task.status.state.ended()
+            && (task.node.is_some() || task.status.error.is_empty())
+    };
+    old.iter().any(|task| is_drained(state, task)) && old.iter().any(takes_over)
 }
 
 fn unprepared<'a>(

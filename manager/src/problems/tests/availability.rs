@@ -163,6 +163,12 @@ pub(super) const CASES: &[Case] = &[
         |world| world.facts.probes.clear(),
     ),
     case(
+        "large-packets-lost",
+        "skep network doctor",
+        |world| world.probes(1).narrow = [2, 3].map(NodeId::new).into(),
+        |world| world.facts.probes.clear(),
+    ),
+    case(
         "memory-pressure",
         "skep service update --limit-memory SIZE app",
         |world| {

@@ -349,6 +349,7 @@ fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStat
         .name;
     let (next, error) = match (task.desired, task.status.state, image.as_str()) {
         (desired, ..) if desired > TaskState::Running => (TaskState::Shutdown, ""),
+        (_, _, "absent") if !is_repaired => (TaskState::Preparing, ""),
         (TaskState::Ready, ..) => (TaskState::Ready, ""),
         // As the dispatcher tells its node.
         (_, present, _) if present < TaskState::Starting && state.volume_delay(task).is_some() => {
@@ -357,6 +358,9 @@ fn next_status(state: &State, task: &Task, is_repaired: bool) -> Option<TaskStat
         _ if is_repaired => (TaskState::Running, ""),
         (_, present, "slow") => (present.max(TaskState::Starting), ""),
         (_, TaskState::Running, "crashes") => (TaskState::Failed, "exited with code 3"),
+        (_, TaskState::Running, "crashes-on-2") if task.node == Some(NodeId::new(2)) => {
+            (TaskState::Failed, "exited with code 3")
+        }
         (_, TaskState::Running, "leaks") => (TaskState::Failed, OUT_OF_MEMORY),
         (_, TaskState::Running, "exits") => (TaskState::Complete, ""),
         _ => (TaskState::Running, ""),

@@ -393,3 +393,25 @@ fn dead_peers_cost_a_quiet_node_two_probes_a_second_each() {
     bench.run(3500, &[]);
     assert_eq!(bench.monitor.unreachable(), [].into());
 }
+
+#[test]
+fn a_path_that_loses_large_packets_is_found_and_cleared() {
+    for is_quiet in [false, true] {
+        let mut bench = Bench::of(&[(2, WEB, 2), (3, WEB, 3)]);
+        bench.is_quiet = is_quiet;
+        let mut narrow_after_half_a_minute = |loses: u32| {
+            let end = bench.millis + 30_000;
+            while bench.millis < end {
+                bench.run(1, &[]);
+                let request = bench.monitor.full_request();
+                if let Some(it) = request.filter(|it| it.echo.target != address(loses)) {
+                    bench.monitor.note_full_reply(it.network, it.echo);
+                }
+            }
+            Vec::from_iter(bench.monitor.narrow().iter().map(|node| node.bits()))
+        };
+        assert!(narrow_after_half_a_minute(0).is_empty());
+        assert_eq!(narrow_after_half_a_minute(3), [3]);
+        assert!(narrow_after_half_a_minute(0).is_empty());
+    }
+}

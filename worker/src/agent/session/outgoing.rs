@@ -175,6 +175,11 @@ pub(super) fn send_probes<K: Kernel>(
             .into_iter()
             .map(WireId::to_bytes)
             .collect(),
+        narrow: netd
+            .narrow_peers()
+            .into_iter()
+            .map(WireId::to_bytes)
+            .collect(),
         exited: netd
             .exited_peer_tasks()
             .into_iter()

@@ -1,10 +1,12 @@
 //! `skep node drain`.
 
+mod replacements;
+
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use skep_client::{Code, rpc};
 use skep_proto::ids::{NodeId, ServiceId};
@@ -19,6 +21,7 @@ use crate::commands::swarm::args::DrainArgs;
 use crate::commands::volume::{cluster, moves};
 use crate::commands::{deadline, node_lookup};
 use crate::output;
+use replacements::Replacements;
 
 /// The exit code on timeout, as of timeout(1). The drain continues.
 const EXIT_TIMED_OUT: u8 = 124;
@@ -29,7 +32,8 @@ const WARNING_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Slots = BTreeSet<(ServiceId, Slot)>;
 
-/// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements run.
+/// Drains a node. With `--wait`, waits until no task runs on it and, without `--force`, until the replacements have
+/// proved themselves.
 pub(super) async fn run(client: &Client, args: DrainArgs) -> anyhow::Result<ExitCode> {
     let node = args.node.clone();
     let code = without_output(client, args).await?;
@@ -102,6 +106,8 @@ async fn drain(
         true => to_move(client, &reference).await?,
         false => Slots::new(),
     };
+    let services = BTreeSet::from_iter(moving.iter().map(|(service, _)| *service));
+    let replacements = Replacements::new(client, moving).await?;
     let warnings = warnings(client, &reference, args.force).await?;
     let message = wire::DrainNodeRequest {
         reference: reference.clone(),
@@ -114,8 +120,7 @@ async fn drain(
         return Ok(ExitCode::SUCCESS);
     }
 
-    let services = BTreeSet::from_iter(moving.iter().map(|(service, _)| *service));
-    let code = wait(client, args, &reference, moving, deadline).await?;
+    let code = wait(client, args, &reference, replacements, deadline).await?;
     if code == ExitCode::SUCCESS {
         let checks = services
             .into_iter()
@@ -149,33 +154,15 @@ async fn wait(
     client: &Client,
     args: &DrainArgs,
     reference: &str,
-    mut moving: Slots,
+    mut replacements: Replacements,
     deadline: Option<Instant>,
 ) -> anyhow::Result<ExitCode> {
-    let (mut last, mut lagged) = (None, Vec::new());
+    let mut last = None;
     loop {
         let (node, here) = still_there(client, reference).await?;
-        let mut lagging = lagging(client, &(&moving - &here)).await?;
-        // A job that has failed on the node was not moved.
-        lagging.retain(|task| task.node != Some(node));
-        // A restart creates the next task at once, even with a delay, so a task still unreplaced a poll later has
-        // failed for good.
-        let given_up = |task: &&Task| {
-            task.status.state.ended()
-                && task.desired == TaskState::Running
-                && lagged.contains(*task)
-        };
-        if let Some(task) = lagging.iter().find(given_up) {
-            bail!(
-                "the replacement for a task of {} failed and is not tried again; see: skep task why {}",
-                args.node,
-                task.id
-            );
-        }
-        moving = &moving & &here;
-        moving.extend(lagging.iter().map(slot));
-        lagged = lagging;
-        let left = here.union(&moving).count();
+        let moving = replacements.follow(client, node, &here).await;
+        let moving = moving.with_context(|| format!("{} is not drained", args.node))?;
+        let left = here.union(moving).count();
         if left == 0 {
             return Ok(ExitCode::SUCCESS);
         }
@@ -222,20 +209,6 @@ async fn still_there(client: &Client, reference: &str) -> anyhow::Result<(NodeId
     let there = tasks(client, Vec::new(), vec![reference.to_owned()]).await?;
     let slots = there.iter().filter(|task| !gone(task)).map(slot).collect();
     Ok((node.id, slots))
-}
-
-/// Returns the tasks of these slots that should be running but are not.
-async fn lagging(client: &Client, slots: &Slots) -> anyhow::Result<Vec<Task>> {
-    let lags = |task: &Task| {
-        let arrived = matches!(task.status.state, TaskState::Running | TaskState::Complete);
-        task.desired <= TaskState::Running && !arrived && slots.contains(&slot(task))
-    };
-    let mut found = Vec::new();
-    for service in slots.iter().map(|slot| slot.0).collect::<BTreeSet<_>>() {
-        let all = tasks(client, vec![service.to_string()], Vec::new()).await?;
-        found.extend(all.into_iter().filter(lags));
-    }
-    Ok(found)
 }
 
 /// Lists tasks. An object that does not exist, such as a service that was just removed, has none.

@@ -83,7 +83,12 @@ mod tests {
 
         let backup = read(bytes).unwrap();
         assert!(backup.cluster.is_some() && backup.revision > 0);
-        let counts = [backup.nodes.len(), backup.services, backup.tasks, backup.networks];
+        let counts = [
+            backup.nodes.len(),
+            backup.services,
+            backup.tasks,
+            backup.networks,
+        ];
         assert!(!counts.contains(&0), "{counts:?}");
         assert_eq!(backup.control_ports, [2377].into());
 

@@ -68,10 +68,10 @@ pub(crate) struct UpdateContainerArgs {
     /// Remove a sysctl.
     #[arg(long, value_name = "NAME", value_parser = read::remove::name)]
     pub sysctl_rm: Vec<String>,
-    /// Add a capability, or undo a --cap-drop; RESET clears the added ones.
+    /// Add a capability, also one that was dropped; RESET clears the added ones.
     #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability_or_reset)]
     pub cap_add: Vec<String>,
-    /// Drop a capability, or undo a --cap-add; RESET clears the dropped ones.
+    /// Drop a capability, also one that was added; RESET clears the dropped ones.
     #[arg(long, value_name = "CAPABILITY", value_parser = read::container::capability_or_reset)]
     pub cap_drop: Vec<String>,
     /// Grant all capabilities and devices.
