@@ -23,6 +23,7 @@
 //! draining, and exited ones disappear. Rules, relay and repair all use the result.
 
 pub(crate) mod beacon;
+mod calls;
 pub(crate) mod frame;
 mod loss;
 mod monitor;
@@ -48,6 +49,7 @@ use crate::plan;
 use crate::reconcile::{CurrentView, Inner, Netd};
 use crate::step::ConntrackFilter;
 use beacon::Beacon;
+use calls::Calls;
 use monitor::Monitor;
 use sockets::Sockets;
 
@@ -125,6 +127,11 @@ impl<K: Kernel> Netd<K> {
         self.narrow.borrow().clone()
     }
 
+    /// Whether probes fail, and nothing arrives from any other node.
+    pub fn hears_nobody(&self) -> bool {
+        *self.hears_nobody.borrow()
+    }
+
     /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
     pub async fn lift_exclusions(&self) {
         metrics().unreachable.clear();
@@ -135,6 +142,7 @@ impl<K: Kernel> Netd<K> {
     async fn probe_peers(&self) {
         let mut views = self.view.subscribe();
         let (mut monitor, mut sockets) = (Monitor::default(), Sockets::default());
+        let mut calls = Calls::default();
         let (mut current, mut opened) = (CurrentView::default(), Instant::now());
         loop {
             sockets.receive(
@@ -145,6 +153,7 @@ impl<K: Kernel> Netd<K> {
                     Some(Beacon::Exited(task)) => {
                         self.exit_notices.lock().insert(task, Instant::now());
                     }
+                    None if echo.target == calls::ADDRESS => calls.note(Instant::now()),
                     None if is_full => monitor.note_full_reply(network, echo),
                     None => monitor.note_reply(network, echo),
                 },
@@ -173,6 +182,7 @@ impl<K: Kernel> Netd<K> {
             self.reachable.send_replace(monitor.reachable());
             self.silent_tasks.send_replace(monitor.silent_tasks());
             self.lossy.send_replace(monitor.lossy());
+            self.call_peers(&mut calls, &sockets, &current);
             if pause == monitor::REST {
                 let earliest = tokio::time::Instant::now() + monitor::TICK;
                 tokio::select! {
@@ -192,6 +202,20 @@ impl<K: Kernel> Netd<K> {
                 return;
             }
         }
+    }
+
+    fn call_peers(&self, calls: &mut Calls, sockets: &Sockets, current: &CurrentView) {
+        let (view, now) = (&current.assigned, Instant::now());
+        let misses_replies =
+            !self.unreachable.borrow().is_empty() || !self.silent_tasks.borrow().is_empty();
+        let network = calls::network(view).filter(|it| misses_replies && sockets.has(*it));
+        if let Some(network) = network {
+            sockets.send_calls(network, &calls.frames(view, current.me, now));
+        }
+
+        let hears_nobody =
+            network.is_some() && self.reachable.borrow().is_empty() && !calls.are_heard(now);
+        self.hears_nobody.send_replace(hears_nobody);
     }
 
     fn publish_unreachable(&self, paths: BTreeSet<PeerPath>, view: &View) {

@@ -137,6 +137,8 @@ pub struct Netd<K> {
     pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
     /// See [`Self::narrow_peers`].
     pub(crate) narrow: watch::Sender<BTreeSet<NodeId>>,
+    /// See [`Self::hears_nobody`].
+    pub(crate) hears_nobody: watch::Sender<bool>,
 }
 
 /// A view and the id of this node.
@@ -305,6 +307,7 @@ impl<K: Kernel> Netd<K> {
             has_served_task: watch::Sender::new(false),
             lossy: watch::Sender::default(),
             narrow: watch::Sender::default(),
+            hears_nobody: watch::Sender::default(),
         })
     }
 

@@ -507,6 +507,7 @@ fn decode_message(message: wire::WorkerMessage) -> Result<Option<FromWorker>, Wi
             narrow: probed_ids(&report.narrow, "probes.narrow")?,
             exited: probed_ids(&report.exited, "probes.exited")?,
             silent_tasks: Vec::new(),
+            hears_nobody: report.hears_nobody,
             has_slow_disk: report.slow_disk,
             memory: report.memory.map(|memory| MemoryPressure {
                 grown: memory.grown,

@@ -187,8 +187,14 @@ fn should_move(
     let is_replacement = |other: &Arc<Task>| {
         other.id != task.id && other.desired <= TaskState::Running && other.node.is_some()
     };
+    // Nothing probes a node without tasks, so it has no record even if it is cut off too.
+    let is_no_better = |node| {
+        let report = observed.probes.get(&node);
+        serving.cut_off().is_some() && report.is_some_and(|it| it.hears_nobody)
+    };
     let takes_it = |node: &Arc<Node>| {
         responds(state, observed, node.id)
+            && !is_no_better(node.id)
             && state.impairment_on(node.id, task).is_none()
             && filter::unfit(state, service, spec, node).is_none()
     };
@@ -196,7 +202,7 @@ fn should_move(
         || state.nodes().any(takes_it)
 }
 
-/// If all tunnels are blocked, whichever node has the tasks looks isolated. A slot must not wander from one to the next.
+/// The fault may follow the task, as when it drops probes. A slot must not wander from one node to the next.
 fn has_moved_in_vain(state: &State, task: &Task, memory: &Memory) -> bool {
     let isolation = state.serving(task).cut_off();
     let last = memory.moved.get(&(task.service, task.slot));

@@ -18,6 +18,8 @@ pub(crate) struct ProbeReport {
     pub(crate) silent_tasks: Vec<TaskId>,
     /// Tasks on other nodes whose standby process says that they have exited.
     pub(crate) exited: Vec<TaskId>,
+    /// Its probes fail, and nothing arrives from any other node.
+    pub(crate) hears_nobody: bool,
     pub(crate) has_slow_disk: bool,
     pub(crate) memory: Option<MemoryPressure>,
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
-use skep_proto::view::{EndpointState, EndpointView, View};
+use skep_proto::view::{EndpointState, EndpointView, NodeView, View};
 
 use super::frame::{Echo, LEN};
 use super::monitor::sources;
@@ -24,7 +24,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a beacon counts. One may be lost.
 pub(super) const LIFETIME: Duration = Duration::from_millis(2500);
 /// The report of one peer is enough for the managers.
-const MAX_PEERS: usize = 16;
+pub(super) const MAX_PEERS: usize = 16;
 /// While the daemon runs and no backend has exited, those peers take turns.
 const PEERS_PER_TURN: usize = 4;
 /// How long an exit notice counts. A standby process whose last task has exited sends it only once.
@@ -74,6 +74,12 @@ pub(crate) fn live_on(
     })
 }
 
+/// Each node begins with the peers after it, so that no peer gets the frames of all.
+pub(super) fn peers_in_order(view: &View, me: NodeId) -> impl Iterator<Item = &NodeView> {
+    let after = view.nodes.iter().filter(move |node| node.id > me);
+    after.chain(view.nodes.iter().filter(move |node| node.id < me))
+}
+
 fn notice_address(task: u128) -> Ipv4Addr {
     let [.., high, middle, low] = task.to_be_bytes();
     Ipv4Addr::new(0, high | 0x80, middle, low)
@@ -91,10 +97,7 @@ impl Beacons {
             live_on(view, me).map(|(network, endpoint)| (network, endpoint.address)),
         );
 
-        // Each node begins with the peers after it, so that no peer gets the beacons of all.
-        let after = view.nodes.iter().filter(|node| node.id > me);
-        let before = view.nodes.iter().filter(|node| node.id < me);
-        let receivers = after.chain(before).filter_map(|peer| {
+        let receivers = peers_in_order(view, me).filter_map(|peer| {
             view.networks.iter().find_map(|network| {
                 let from = *own_addresses.get(&network.id)?;
                 let (mac, address) = *sources(network, peer).first()?;

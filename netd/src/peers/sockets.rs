@@ -129,6 +129,16 @@ impl Sockets {
         })
     }
 
+    /// A socket that fails is left to the next probe.
+    pub(super) fn send_calls(&self, network: NetworkId, frames: &[[u8; frame::LEN]]) {
+        let Some(open) = self.open.get(&network) else {
+            return;
+        };
+        for frame in frames {
+            drop(open.socket.send(frame));
+        }
+    }
+
     /// Whether the networks have sent nothing but probes to other nodes since the last call.
     pub(super) fn are_quiet(&mut self) -> bool {
         let mut are_quiet = true;

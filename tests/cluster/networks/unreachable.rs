@@ -2,10 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use serde_json::Value;
 use skep_cli::demo::client;
-use skep_harness::cluster::Cluster;
+use skep_harness::cluster::{Cluster, pause};
 use skep_harness::load::{Load, Stop};
 
 use crate::SKEP;
@@ -134,4 +135,36 @@ fn status_names_a_blocked_tunnel_whose_tasks_have_never_answered() {
     cluster.until("the problem is listed", is_named);
     cluster.shell("node-2", "nft delete table ip cut");
     cluster.until("the problem has ended", || !is_named());
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_task_stays_while_all_tunnels_are_blocked_and_moves_once_others_work() {
+    let cluster = Cluster::up(SKEP, 1, 2);
+    cluster.skep_ok(
+        "node-1",
+        "service create --update-monitor 1ms --name web -p 8080:80 skep/hello",
+    );
+    let hosts = || cluster.skep_ok("node-1", "service ps --format {{.Node}} web");
+    let first = hosts();
+    let nodes = ["node-1", "node-2", "node-3"];
+    let chain = "add table ip cut; add chain ip cut in { type filter hook input priority 0; }";
+    for node in nodes {
+        cluster.shell(
+            node,
+            &format!("nft '{chain}; add rule ip cut in udp dport 4789 drop'"),
+        );
+    }
+
+    cluster.until("the problem is listed", || {
+        let status = cluster.skep_output("node-1", "status").out;
+        status.contains("cannot reach")
+    });
+    pause(Duration::from_secs(15));
+    assert_eq!(hosts(), first);
+
+    for node in nodes.into_iter().filter(|node| *node != first.trim()) {
+        cluster.shell(node, "nft delete table ip cut");
+    }
+    cluster.until("the task moves", || hosts() != first);
 }

@@ -119,7 +119,25 @@ fn an_isolated_node_loses_its_stateless_task_and_gets_no_new_one() {
 }
 
 #[test]
-fn a_task_moves_only_once_if_all_tunnels_are_blocked() {
+fn no_task_moves_to_a_node_that_hears_nobody() {
+    let mut world = with_web(|_| {});
+    isolate(&mut world);
+    for peer in [2, 3] {
+        world.probes(peer).hears_nobody = true;
+    }
+    world.run(60);
+    assert_eq!(world.state.tasks().count(), 1);
+    assert_eq!(verdict(&world), OutcomeState::Failed);
+
+    for peer in [2, 3] {
+        world.probes(peer).hears_nobody = false;
+    }
+    world.run(10);
+    assert_eq!(backends(&world), [2]);
+}
+
+#[test]
+fn a_task_moves_only_once_if_the_fault_follows_it() {
     let mut world = with_web(|_| {});
     for _ in 0..400 {
         let host = backends(&world)[0];

@@ -185,6 +185,7 @@ pub(super) fn send_probes<K: Kernel>(
             .into_iter()
             .map(WireId::to_bytes)
             .collect(),
+        hears_nobody: netd.hears_nobody(),
         slow_disk: outbox.has_slow_disk(),
     };
     if *sent == report {
