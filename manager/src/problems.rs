@@ -8,6 +8,7 @@ mod backups;
 mod causes;
 mod cluster;
 mod data;
+mod drains;
 mod encryption;
 mod firewall;
 mod jobs;
@@ -38,7 +39,7 @@ use services::Examiner;
 pub(crate) use services::service_status;
 
 /// The rules that are not about one service. They run each time, so none may visit all services or tasks.
-const RULES: [fn(&mut Report<'_>); 9] = [
+const RULES: [fn(&mut Report<'_>); 10] = [
     cluster::quorum,
     cluster::versions,
     cluster::root_certificate,
@@ -47,6 +48,7 @@ const RULES: [fn(&mut Report<'_>); 9] = [
     cluster::proxies,
     encryption::examine,
     nodes::examine,
+    drains::stalled,
     backups::examine,
 ];
 

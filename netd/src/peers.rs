@@ -205,7 +205,8 @@ impl<K: Kernel> Netd<K> {
     }
 
     fn call_peers(&self, calls: &mut Calls, sockets: &Sockets, current: &CurrentView) {
-        let (view, now) = (&current.assigned, Instant::now());
+        let view = &current.assigned;
+        let now = Instant::now();
         let misses_replies =
             !self.unreachable.borrow().is_empty() || !self.silent_tasks.borrow().is_empty();
         let network = calls::network(view).filter(|it| misses_replies && sockets.has(*it));

@@ -245,8 +245,11 @@ fn a_pause_keeps_the_old_task_of_a_successor_that_does_not_listen() {
 }
 
 #[test]
-fn a_drain_waits_until_the_replacement_listens_or_its_time_is_over() {
-    for last in [OPEN, closed(60)] {
+fn a_drain_waits_until_the_replacement_listens() {
+    for (last, desired) in [
+        (OPEN, TaskState::Shutdown),
+        (closed(60), TaskState::Running),
+    ] {
         let mut bench = routed(1, ROUTE, config());
         let old = bench.only();
         bench.join(skep_harness::builders::node(2));
@@ -265,7 +268,7 @@ fn a_drain_waits_until_the_replacement_listens_or_its_time_is_over() {
         assert_eq!(bench.running(1), 2);
         bench.now += u64::try_from(config().monitor.as_millis()).unwrap();
         run(&mut bench, last);
-        assert_eq!(bench.task(&old).desired, TaskState::Shutdown);
+        assert_eq!(bench.task(&old).desired, desired);
     }
 }
 

@@ -8,7 +8,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::stop::{Conditions, Guard, Purpose, Refusal};
-use super::{Ids, Inputs, Liveness, Scope, preempt};
+use super::{Ids, Inputs, Liveness, Scope, preempt, update};
 use crate::state::{Change, Entry, State};
 
 /// Enough passes to move a node's tasks; any task still unplaced after them counts as unschedulable.
@@ -54,15 +54,11 @@ pub(crate) fn predict_drain(
                 || guard.check(task, Purpose::Drain) != Err(Refusal::JobRunning))
     }));
 
-    // The order in which the tasks stop does not change where their replacements fit.
     let mut drained = Node::clone(found);
     drained.spec.availability = availability;
-    let mut changes = vec![Change::PutNode(Arc::new(drained))];
-    changes.extend(moved.iter().map(|task| Change::SetDesired {
-        task: task.id,
-        desired: TaskState::Shutdown,
-    }));
     let mut copy = state.clone();
+    apply(&mut copy, now, vec![Change::PutNode(Arc::new(drained))]);
+    let changes = Vec::from_iter(moved.iter().map(|task| first_step(&copy, task)));
     apply(&mut copy, now, changes);
     let after = planned(copy, seen, now);
 
@@ -85,6 +81,19 @@ pub(crate) fn predict_drain(
             .map(|(name, _)| name)
             .collect(),
     }
+}
+
+/// Begins the move of a task. The order in which tasks stop does not change where their replacements fit.
+fn first_step(state: &State, task: &Task) -> Change {
+    let service = state.service(task.service);
+    let stuck = service
+        .filter(|service| service.updating().is_some())
+        .and_then(|service| update::delays_drain(state, service, task.slot));
+    let (task, desired) = match stuck {
+        Some((new, _)) => (new, TaskState::Remove),
+        None => (task.id, TaskState::Shutdown),
+    };
+    Change::SetDesired { task, desired }
 }
 
 fn is_live(task: &Task) -> bool {

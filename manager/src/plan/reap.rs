@@ -68,8 +68,10 @@ fn clear_slot(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
     }
     let with_data =
         service.and_then(|service| Some(stateful::last_user(&draft.state, service, slot)?.id));
+    // It shows that the next task should listen, however many have crashed in between.
+    let listener = service.and_then(|service| Some(draft.state.last_listener(service, slot)?.id));
     for task in history.into_iter().skip(kept) {
-        if ![needed, with_data].contains(&Some(task.id)) {
+        if ![needed, with_data, listener].contains(&Some(task.id)) {
             delete(draft, task);
         }
     }

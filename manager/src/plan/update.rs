@@ -45,7 +45,7 @@ pub use canary::{CanaryError, aborted, promoted, with_canary};
 pub(crate) use condition::condition_after;
 pub(crate) use create::new_service;
 pub(super) use failure::{has_unnoticed_failure, too_many};
-pub(super) use fallback::withdraw_unprepared;
+pub(super) use fallback::{delays_drain, withdraw_unprepared};
 pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub(super) use prepare::{is_prepared_beside, reserves_nothing};
 pub(crate) use revise::resumed_in;

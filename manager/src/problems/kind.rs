@@ -48,6 +48,7 @@ kinds! {
     VOLUME_WITHOUT_DATA = "volume-without-data",
     UPDATE_PAUSED = "update-paused",
     UPDATE_STALLED = "update-stalled",
+    DRAIN_STALLED = "drain-stalled",
     UPDATE_ROLLED_BACK = "update-rolled-back",
     JOB_FAILED = "job-failed",
     JOB_STUCK = "job-stuck",

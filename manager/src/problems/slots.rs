@@ -14,7 +14,7 @@ use crate::plan::attempt;
 use crate::state::{Restarts, STEADY_AFTER, Serving, State};
 
 /// This many early exits in a row are a crash loop. Fewer are common while a stack starts.
-const LOOP_EXITS: usize = 3;
+pub(super) const LOOP_EXITS: usize = 3;
 /// That many failures within this time are one too, however long each task ran. A default health check takes 90 s to fail.
 const SLOW_LOOP: Duration = Duration::from_secs(600);
 /// The time for an image pull, a first health check, or the stop of the previous task.

@@ -456,6 +456,21 @@ const OF_SERVICES: &[Case] = &[
     )
     .after(132),
     case(
+        "drain-stalled",
+        "skep service logs --tail 20 app",
+        |world| {
+            world.create(spec("app", "crashes-on-2"));
+            world.run(70);
+            world.edit_node(3, |node| node.spec.availability = Availability::Pause);
+            world.edit_node(1, |node| node.spec.availability = Availability::Surge);
+        },
+        |world| {
+            world.is_repaired = true;
+            world.run(90);
+        },
+    )
+    .after(40),
+    case(
         "update-rolled-back",
         "skep rollout history app",
         crate::notify::tests::fail_update,

@@ -3,11 +3,12 @@
 //! A closed port alone stops no task, because a program may start slowly.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::service::Service;
 use skep_proto::spec::{Protocol, ServiceSpec};
-use skep_proto::task::{Task, TaskCondition, TaskState};
+use skep_proto::task::{Slot, Task, TaskCondition, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::{Serving, State};
@@ -45,6 +46,10 @@ pub(super) fn is_ready(condition: TaskCondition) -> bool {
         && !condition.has_closed_ports
         && !condition.is_stuck
         && !condition.has_stopped_accepting
+}
+
+fn has_served(condition: &TaskCondition) -> bool {
+    condition.has_listened && !condition.is_stuck && !condition.has_stopped_accepting
 }
 
 /// The ports that remain may be unused ones.
@@ -85,6 +90,15 @@ impl State {
             .max(Some(running))
     }
 
+    /// Returns the newest task of a slot that has served its published ports.
+    pub(crate) fn last_listener(&self, service: &Service, slot: Slot) -> Option<&Arc<Task>> {
+        let tasks = self.tasks_in(service.id, slot).filter(|task| {
+            let condition = self.task_conditions.get(&task.id);
+            !service.spec.ports.is_empty() && condition.is_some_and(has_served)
+        });
+        tasks.max_by_key(|task| task.created)
+    }
+
     pub(crate) fn port_wait(&self, service: &Service, task: &Task) -> Option<PortWait> {
         if task.status.state != TaskState::Running || service.spec.ports.is_empty() {
             return None;
@@ -105,7 +119,7 @@ impl State {
         });
         let starts_quickly = earlier
             .filter_map(|other| self.task_conditions.get(&other.id))
-            .filter(|old| old.has_listened && !old.is_stuck && !old.has_stopped_accepting)
+            .filter(|old| has_served(old))
             .map(|old| old.has_listened_soon)
             .min()?;
         let limit = match ports {

@@ -1,4 +1,4 @@
-//! Calls, which tell a node whether a peer that it cannot reach is cut off, or this node itself. Pure.
+//! Calls, which tell a node whether a peer that it cannot reach is cut off, or this node itself.
 //!
 //! Probes go only to tasks, so they say nothing about the path between two nodes without any. While a node misses the
 //! replies of a peer, it therefore calls the ingress gateways of others. If that peer is at fault, they do the same.
@@ -46,7 +46,8 @@ impl Calls {
                 target: ADDRESS,
                 sequence: own.number,
             };
-            let (to, from) = (Mac::of_gateway(peer.number), Mac::of_gateway(own.number));
+            let to = Mac::of_gateway(peer.number);
+            let from = Mac::of_gateway(own.number);
             Some(echo.reply(to, from, peer.number))
         });
         frames.take(beacon::MAX_PEERS).collect()

@@ -159,7 +159,7 @@ fn a_version_that_listens_late_and_never_responds_fails_on_a_published_port() {
 
 #[test]
 #[ignore = "slow tier"]
-fn a_drain_keeps_a_task_or_warns_if_its_replacement_does_not_listen() {
+fn a_drain_keeps_a_task_and_fails_if_its_replacement_does_not_listen() {
     let cluster = Cluster::up(SKEP, 1, 1);
     load_image(
         &cluster,
@@ -170,7 +170,6 @@ fn a_drain_keeps_a_task_or_warns_if_its_replacement_does_not_listen() {
     for options in [
         "published -p 8080:80",
         "routed --route http://routed.test,port=80",
-        "kept --route http://kept.test,port=80 --update-order start-first",
     ] {
         cluster.shell(
             ON,
@@ -182,19 +181,15 @@ fn a_drain_keeps_a_task_or_warns_if_its_replacement_does_not_listen() {
     }
     cluster.skep_ok(ON, "node update --availability active node-1");
 
-    let late = cluster.skep_output(ON, "node drain --wait --timeout 75s node-2");
-    assert!(
-        late.code == 124 && late.err.contains("1 still to move"),
-        "{late:?}"
-    );
-    assert_eq!(cluster.running(ON, "kept").len(), 2);
+    for _ in 0..2 {
+        let failed = cluster.skep_output(ON, "node drain --wait --timeout 100s node-2");
+        let mut services = ["published", "routed"].into_iter();
+        let named = services.find(|it| failed.err.contains(&format!("{it}.1 stays on node-2")));
+        assert!(failed.code == 1 && named.is_some(), "{failed:?}");
 
-    cluster.skep_ok(ON, "service rm kept");
-    let done = cluster.skep_output(ON, "node drain --wait node-2");
-    for service in ["published", "routed"] {
-        assert!(
-            done.code == 0 && done.err.contains(&format!("Warning: service {service}:")),
-            "{done:?}"
-        );
+        let service = named.unwrap();
+        assert_eq!(cluster.running(ON, service).len(), 2);
+        cluster.skep_ok(ON, &format!("service rm {service}"));
     }
+    cluster.skep_ok(ON, "node drain --wait node-2");
 }

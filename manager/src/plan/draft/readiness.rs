@@ -56,7 +56,7 @@ impl Draft<'_> {
     /// Whether a task accepts connections, and its replacement fails to do so.
     ///
     /// A program that takes a lock listens only once its predecessor has stopped. So this holds only for a service whose
-    /// tasks are known to work side by side.
+    /// tasks are known to work side by side, and in a drain, which cannot be rolled back.
     pub(in crate::plan) fn is_still_needed(
         &self,
         service: &Service,
@@ -67,19 +67,20 @@ impl Draft<'_> {
         if state.serving(old) != Serving::Yes {
             return false;
         }
-        let starts_first = service.spec.update.order == UpdateOrder::StartFirst;
+        let must_overlap =
+            service.spec.update.order == UpdateOrder::StartFirst || state.is_draining(old);
         let has_failed = state
             .port_wait(service, new)
             .is_some_and(|wait| wait.ports != PortState::Unchecked);
         if has_failed && state.accepts_connections(old) {
-            return starts_first
+            return must_overlap
                 || state.tasks_of(service.id).any(|other| {
                     other.id != old.id
                         && state.serving(other) != Serving::No
                         && state.accepts_connections(other)
                 });
         }
-        starts_first
+        must_overlap
             && self
                 .proxies
                 .is_some_and(|reports| reports.is_served_without(state, service, new.id))

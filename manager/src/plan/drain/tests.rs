@@ -50,8 +50,9 @@ fn a_replacement_that_crashes_never_takes_over() {
     let mut world = with_task("crashes-on-2");
     set(&mut world, 3, Availability::Pause);
     set(&mut world, 1, Availability::Surge);
-    world.run(20);
+    world.run(40);
     assert!(nodes_of(&world, "app").contains(&1));
+    assert_eq!(world.names(), ["drain-stalled"]);
 
     set(&mut world, 3, Availability::Active);
     world.run(60);
@@ -92,4 +93,45 @@ fn a_drain_moves_the_running_version_while_an_update_lacks_its_image() {
         let mut live = world.state.tasks_of(app.id).filter(|task| is_live(task));
         assert!(app.unfinished().is_none() && live.all(|task| task.template == app.template));
     }
+}
+
+#[test]
+fn an_update_that_fits_no_node_neither_refuses_nor_holds_up_a_drain() {
+    for order in [UpdateOrder::StopFirst, UpdateOrder::StartFirst] {
+        let mut world = with_task("works");
+        world.update("app", |spec| {
+            spec.update.order = order;
+            spec.task.constraints = vec!["node.labels.no==such".parse().unwrap()];
+        });
+        world.run(3);
+
+        let node = NodeId::new(1);
+        let now = world.facts.now;
+        let seen = &world.liveness;
+        let prediction = predict_drain(&world.state, seen, now, node, Availability::Surge);
+        assert_eq!(prediction.unplaced, [], "{order:?}");
+
+        set(&mut world, 1, Availability::Surge);
+        for _ in 0..40 {
+            world.tick();
+            assert!(!nodes_of(&world, "app").is_empty(), "{order:?}");
+        }
+        assert_eq!(nodes_of(&world, "app"), [2], "{order:?}");
+    }
+}
+
+#[test]
+fn a_drain_moves_the_running_version_while_a_new_one_never_gets_healthy() {
+    let mut world = with_task("works");
+    world.update("app", |spec| {
+        spec.update.order = UpdateOrder::StartFirst;
+        "slow".clone_into(&mut spec.task.container.image.name);
+    });
+    world.run(5);
+
+    set(&mut world, 1, Availability::Surge);
+    world.run(100);
+    assert_eq!(nodes_of(&world, "app"), [1]);
+    world.run(40);
+    assert!(matches!(nodes_of(&world, "app")[..], [2 | 3]));
 }

@@ -343,6 +343,12 @@ impl ProxyReports {
                 .all(|route| self.unconnected(state, route, 0).is_none())
     }
 
+    /// Whether the time of a task to listen has passed, and no proxy can connect to it.
+    pub(crate) fn is_overdue(&self, state: &State, service: &Service, task: TaskId) -> bool {
+        let is_late = |ports| matches!(ports, Ports::Closed { probed_for, .. } if probed_for >= time_limit(state, service));
+        self.ports(task).any(is_late) && self.is_served_without(state, service, task)
+    }
+
     /// Whether most requests to the new tasks of an update have got no response.
     pub(crate) fn leaves_requests_waiting(&self, state: &State, service: &Service) -> bool {
         let new = state

@@ -19,6 +19,8 @@ use crate::state::{Change, State};
 
 /// A drain waits this long for a new task to be prepared. Then it moves the version that runs.
 const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+/// The same for one that has started, and waits for its health check.
+const DRAIN_PATIENCE_FOR_HEALTH: Duration = Duration::from_secs(120);
 
 /// Removes each new task that cannot start yet and whose predecessor has just exited or lost its node. The slot keeps its
 /// turn in the update.
@@ -34,8 +36,7 @@ pub(in crate::plan) fn withdraw_unprepared(draft: &mut Draft<'_>) {
         let slots = update.replacing.iter();
         in_the_way.extend(slots.filter_map(|slot| delays_drain(&draft.state, service, *slot)));
     }
-    for (task, since) in in_the_way {
-        let at = since.after(DRAIN_PATIENCE);
+    for (task, at) in in_the_way {
         if at > draft.now {
             draft.wake(at);
         } else if !due.contains(&task) {
@@ -50,8 +51,12 @@ pub(in crate::plan) fn withdraw_unprepared(draft: &mut Draft<'_>) {
     }
 }
 
-/// Returns the unprepared task that a drain waits for in a slot, with its creation, if the old version could move instead.
-fn delays_drain(state: &State, service: &Service, slot: Slot) -> Option<(TaskId, ClusterTime)> {
+/// Returns the new task that a drain waits for in a slot, and until when, if the old version could move instead.
+pub(in crate::plan) fn delays_drain(
+    state: &State,
+    service: &Service,
+    slot: Slot,
+) -> Option<(TaskId, ClusterTime)> {
     let tasks = state.tasks_in(service.id, slot);
     let wanted = tasks.filter(|it| it.desired <= TaskState::Running);
     let (new, old): (Vec<_>, Vec<_>) = wanted.partition(|it| it.template == service.template);
@@ -59,14 +64,18 @@ fn delays_drain(state: &State, service: &Service, slot: Slot) -> Option<(TaskId,
         return None;
     };
     let spec = service.templates.get(&old.template)?;
+    let patience = match new.status.state {
+        TaskState::Starting => DRAIN_PATIENCE_FOR_HEALTH,
+        state if state < TaskState::Ready => DRAIN_PATIENCE,
+        _ => return None,
+    };
     let is_due = is_drained(state, old)
-        && new.status.state < TaskState::Ready
         && !stop::stops_first(state, old)
         && claim(state, service, slot) == Claim::Fill
         && state
             .nodes()
             .any(|node| filter::unfit(state, service, spec, node).is_none());
-    is_due.then_some((new.id, new.created))
+    is_due.then_some((new.id, new.created.after(patience)))
 }
 
 fn is_drained(state: &State, task: &Task) -> bool {

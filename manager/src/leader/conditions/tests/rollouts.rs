@@ -308,6 +308,21 @@ fn a_task_with_data_is_not_rolled_back_before_it_listens() {
 }
 
 #[test]
+fn a_crash_loop_does_not_hide_that_the_service_has_listened() {
+    let (mut world, _) = with_listener(publish);
+    world.set_image("web", "crashes");
+    run_heard(&mut world, 400);
+    assert!(world.names().contains(&"crash-loop"));
+
+    world.set_image("web", "works-too");
+    let new = await_new_task(&mut world);
+    report_ports(&mut world, &new, true);
+    run_heard(&mut world, 70);
+    assert_eq!(verdict(&world), OutcomeState::Paused);
+    assert!(world.names().contains(&"service-down"));
+}
+
+#[test]
 fn a_version_that_listens_and_hangs_fails_its_update() {
     let (mut world, old) = with_listener(starts_first);
     world.set_image("web", "works-too");
@@ -396,16 +411,21 @@ fn a_task_that_a_restarted_daemon_finds_closed_is_down() {
 }
 
 #[test]
-fn a_drain_goes_on_without_a_listener_only_if_the_program_may_wait_for_a_lock() {
-    for (change, is_kept) in [
-        (starts_first as fn(&mut ServiceSpec), true),
-        (publish, false),
-    ] {
+fn a_drain_never_gives_up_a_listener_for_a_task_that_is_none() {
+    for change in [starts_first, publish] {
         let (mut world, old) = with_listener(change);
         let new = drain(&mut world, &old);
         report_ports(&mut world, &new, true);
-        run_heard(&mut world, 90);
-        assert_eq!(is_wanted(&world, &old), is_kept);
+        run_heard(&mut world, 30);
+        assert_eq!(world.names(), [""; 0]);
+        run_heard(&mut world, 60);
+        assert!(is_wanted(&world, &old));
+        assert_eq!(world.names(), ["drain-stalled"]);
+
+        report_ports(&mut world, &new, false);
+        run_heard(&mut world, 10);
+        assert!(!is_wanted(&world, &old));
+        assert_eq!(world.names(), [""; 0]);
     }
 }
 

@@ -53,7 +53,8 @@ impl Replacements {
     /// Returns the slots whose move is not over. Those in `here` still have a task on the drained `node`.
     ///
     /// # Errors
-    /// Fails if a replacement is not tried again, or has failed on the same node twice. The leader tries the others first.
+    /// Fails if a replacement is not tried again, or has failed on the same node twice: the leader tries the others first.
+    /// Also fails if it has not listened in time.
     pub(super) async fn follow(
         &mut self,
         client: &Client,
@@ -65,6 +66,7 @@ impl Replacements {
         all.retain(|task| task.node != Some(node));
 
         let (mut failed_on, mut moving) = (BTreeSet::new(), &self.moving & here);
+        let mut overlapping = BTreeSet::new();
         let unreplaced = std::mem::take(&mut self.unreplaced);
         for task in &all {
             let has_failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
@@ -77,12 +79,18 @@ impl Replacements {
             if is_repeated || is_given_up {
                 return self.fail(task, is_given_up, here.contains(&slot(task)));
             }
+            if is_wanted && here.contains(&slot(task)) && self.has_arrived(task) {
+                overlapping.insert(task.service.to_string());
+            }
             if is_wanted && !self.has_arrived(task) {
                 moving.insert(slot(task));
                 if task.status.state.ended() && task.desired == TaskState::Running {
                     self.unreplaced.insert(task.id);
                 }
             }
+        }
+        if !overlapping.is_empty() {
+            ensure_not_stalled(client, &overlapping).await?;
         }
         self.moving = moving;
         Ok(&self.moving)
@@ -127,5 +135,20 @@ impl Replacements {
         }
         found.retain(|task| self.moving.contains(&slot(task)));
         Ok(found)
+    }
+}
+
+/// Only the leader knows how long the tasks of a service may take to listen.
+async fn ensure_not_stalled(client: &Client, services: &BTreeSet<String>) -> anyhow::Result<()> {
+    let request = wire::GetStatusRequest::default();
+    let problems = client
+        .call(rpc::GET_CLUSTER_STATUS, &request)
+        .await?
+        .problems;
+    let is_stall =
+        |it: &wire::Problem| it.name == "drain-stalled" && services.contains(&it.object_id);
+    match problems.into_iter().find(is_stall) {
+        Some(it) => bail!("{}; {}: {}", it.cause, it.advice, it.command),
+        None => Ok(()),
     }
 }
