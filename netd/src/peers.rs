@@ -67,6 +67,14 @@ pub(crate) struct Selection {
     pub(crate) excluded: Excluded,
 }
 
+/// What the probes have found that changes no backends.
+#[derive(Default)]
+pub(crate) struct PathFaults {
+    lossy: BTreeSet<NodeId>,
+    narrow: BTreeSet<NodeId>,
+    hears_nobody: bool,
+}
+
 impl<K: Kernel> Netd<K> {
     /// Probes the peers and excludes the backends on unreachable ones. Also gives each container all backends of a
     /// large service once it uses the service. Never returns.
@@ -119,17 +127,17 @@ impl<K: Kernel> Netd<K> {
 
     /// Returns the nodes that answer probes, but keep missing some.
     pub fn lossy_peers(&self) -> BTreeSet<NodeId> {
-        self.lossy.borrow().clone()
+        self.paths.lock().lossy.clone()
     }
 
     /// Returns the nodes that answer probes, but not those of full size.
     pub fn narrow_peers(&self) -> BTreeSet<NodeId> {
-        self.narrow.borrow().clone()
+        self.paths.lock().narrow.clone()
     }
 
     /// Whether probes fail, and nothing arrives from any other node.
     pub fn hears_nobody(&self) -> bool {
-        *self.hears_nobody.borrow()
+        self.paths.lock().hears_nobody
     }
 
     /// Uses all backends again. Call it once [`Self::watch_peers`] has stopped: nothing would notice a peer's return.
@@ -177,12 +185,14 @@ impl<K: Kernel> Netd<K> {
             if let Some(request) = monitor.full_request().filter(|it| !sockets.send_full(*it)) {
                 monitor.note_full_reply(request.network, request.echo);
             }
-            self.narrow.send_replace(monitor.narrow());
             self.publish_unreachable(monitor.unreachable(), &current.assigned);
             self.reachable.send_replace(monitor.reachable());
             self.silent_tasks.send_replace(monitor.silent_tasks());
-            self.lossy.send_replace(monitor.lossy());
-            self.call_peers(&mut calls, &sockets, &current);
+            *self.paths.lock() = PathFaults {
+                lossy: monitor.lossy(),
+                narrow: monitor.narrow(),
+                hears_nobody: self.calls_in_vain(&mut calls, &sockets, &current),
+            };
             if pause == monitor::REST {
                 let earliest = tokio::time::Instant::now() + monitor::TICK;
                 tokio::select! {
@@ -204,7 +214,8 @@ impl<K: Kernel> Netd<K> {
         }
     }
 
-    fn call_peers(&self, calls: &mut Calls, sockets: &Sockets, current: &CurrentView) {
+    /// Calls the other nodes if one does not answer probes. Returns whether nothing arrives from any.
+    fn calls_in_vain(&self, calls: &mut Calls, sockets: &Sockets, current: &CurrentView) -> bool {
         let view = &current.assigned;
         let now = Instant::now();
         let misses_replies =
@@ -214,9 +225,7 @@ impl<K: Kernel> Netd<K> {
             sockets.send_calls(network, &calls.frames(view, current.me, now));
         }
 
-        let hears_nobody =
-            network.is_some() && self.reachable.borrow().is_empty() && !calls.are_heard(now);
-        self.hears_nobody.send_replace(hears_nobody);
+        network.is_some() && self.reachable.borrow().is_empty() && !calls.are_heard(now)
     }
 
     fn publish_unreachable(&self, paths: BTreeSet<PeerPath>, view: &View) {

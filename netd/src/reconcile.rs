@@ -30,6 +30,7 @@ use crate::load_balancing::exclusion::{Excluded, PeerPath};
 use crate::metrics::metrics;
 use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, network_ns, network_of_ns};
 use crate::network::encryption::{AppliedPolicy, Encryption, EncryptionStatus};
+use crate::peers::PathFaults;
 use crate::plan::host::{self, Gateway};
 use crate::plan::{self, NetworkGoal, Underlay};
 use crate::ports::publish::{NodePort, PortFailures, PublishedPorts};
@@ -133,12 +134,7 @@ pub struct Netd<K> {
     pub(crate) contact: Contact,
     /// Whether any task has had its resolver from this daemon.
     pub(crate) has_served_task: watch::Sender<bool>,
-    /// See [`Self::lossy_peers`].
-    pub(crate) lossy: watch::Sender<BTreeSet<NodeId>>,
-    /// See [`Self::narrow_peers`].
-    pub(crate) narrow: watch::Sender<BTreeSet<NodeId>>,
-    /// See [`Self::hears_nobody`].
-    pub(crate) hears_nobody: watch::Sender<bool>,
+    pub(crate) paths: parking_lot::Mutex<PathFaults>,
 }
 
 /// A view and the id of this node.
@@ -305,9 +301,7 @@ impl<K: Kernel> Netd<K> {
             peer_asked: tokio::sync::Notify::new(),
             contact: Contact::default(),
             has_served_task: watch::Sender::new(false),
-            lossy: watch::Sender::default(),
-            narrow: watch::Sender::default(),
-            hears_nobody: watch::Sender::default(),
+            paths: parking_lot::Mutex::default(),
         })
     }
 
