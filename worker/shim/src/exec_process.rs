@@ -46,7 +46,7 @@ impl ExecProcess {
         };
         let (report, reporting) = kernel::pipe(0).map_err(refused("create a pipe"))?;
         let streams = streams(exec, descriptors)?;
-        // All later children are created in the container's PID namespace; the supervisor starts no others.
+        // Later children are created in the container's PID namespace, until `clone_outside` leaves it.
         identity::join(container.pidfd.as_fd(), libc::CLONE_NEWPID)
             .map_err(refused("enter the container, which may have just exited"))?;
         let unified = container.plan.groups.unified.as_ref();

@@ -25,7 +25,7 @@ impl Lease {
             until_ms: 0,
         };
         lease.extend(until_ms.max(1))?;
-        match wait::clone(0, None)? {
+        match wait::clone_outside()? {
             Side::Child => watch(plan, lease.timer.as_fd(), pidfd),
             Side::Parent { .. } => Ok(lease),
         }

@@ -57,6 +57,9 @@ pub enum LaterRequest {
         /// The time until the deadline, in milliseconds.
         after_ms: u32,
     },
+    /// Like [`Request::Lease`], for a container that had none at its start. A supervisor of 0.4.0 refuses this, and would
+    /// accept the other request although it cannot enforce it after an exec.
+    Lease(u64),
 }
 
 /// The number of the variant after the last one of [`Request`], which every earlier supervisor refuses.

@@ -46,6 +46,10 @@ fn released_bytes_never_change() {
     let thaw = bytes(&(LATER_REQUEST, thaw));
     assert_eq!(thaw, [5, 0, 0, 0, 13, 0, 1, b'0', 5]);
     assert!(decode::<Request>(&thaw).is_err());
+    assert_eq!(
+        bytes(&(LATER_REQUEST, LaterRequest::Lease(5))),
+        [3, 0, 0, 0, 13, 1, 5]
+    );
     assert_eq!(bytes(&Request::Held), [1, 0, 0, 0, 8]);
     assert_eq!(bytes(&Request::Attach), [1, 0, 0, 0, 10]);
     assert_eq!(bytes(&Request::CloseInput), [1, 0, 0, 0, 11]);

@@ -346,6 +346,9 @@ impl Supervisor {
                 let started = thaw::begin(freezer.as_fd(), pipe.as_fd(), &value, after_ms);
                 reply_to(started.map(|pidfd| self.watchdogs.push(pidfd)))
             }
+            (Some((LATER_REQUEST, LaterRequest::Lease(until_ms))), []) => {
+                reply_to(self.lease(until_ms))
+            }
             _ => Reply::Refused("this supervisor does not support the request".into()),
         })
     }

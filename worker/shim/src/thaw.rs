@@ -13,7 +13,7 @@ pub fn begin(
     value: &[u8],
     after_ms: u32,
 ) -> kernel::Result<OwnedFd> {
-    match wait::clone(0, None)? {
+    match wait::clone_outside()? {
         Side::Child => watch(freezer, pipe, value, after_ms),
         Side::Parent { pidfd, .. } => Ok(pidfd),
     }

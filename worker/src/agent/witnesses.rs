@@ -67,8 +67,9 @@ pub(super) async fn pass_lease<E: TaskRuntime, K: Kernel>(
     until: Duration,
 ) {
     // It fails for a task that has no container yet.
-    let is_leased = agent.exec().lease(task, until).await.is_ok();
-    if is_leased && assigned(agent, task).is_some_and(|task| !task.spec.fenced) {
+    if assigned(agent, task).is_none_or(|task| task.spec.fenced) {
+        drop(agent.exec().lease(task, until).await);
+    } else if agent.exec().lease_late(task, until).await.is_ok() {
         agent
             .tools
             .outbox

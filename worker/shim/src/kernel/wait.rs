@@ -2,7 +2,7 @@
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
 use super::{Errno, Result, check, done, last};
-use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
@@ -24,6 +24,14 @@ pub enum Side {
 /// The caller must have only one thread; the child gets a copy of its memory.
 pub fn clone(namespaces: u64, cgroup: Option<BorrowedFd<'_>>) -> Result<Side> {
     clone3(namespaces, libc::SIGCHLD, cgroup)
+}
+
+/// Creates a watchdog in the caller's PID namespace. In the container's, it could not kill the main process, and that could not
+/// exit before the watchdog is reaped.
+pub fn clone_outside() -> Result<Side> {
+    let own = open(std::process::id().cast_signed())?;
+    super::identity::join(own.as_fd(), libc::CLONE_NEWPID)?;
+    clone(0, None)
 }
 
 /// Like [`clone`], but creates another child of the caller's parent.

@@ -66,6 +66,15 @@ pub trait TaskRuntime: Send + Sync + 'static {
         std::future::ready(Err(ExecError::new("this executor cannot fence containers")))
     }
 
+    /// The same for a task whose spec is not fenced, and which may have run without a lease.
+    fn lease_late(
+        &self,
+        task: TaskId,
+        until: Duration,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send {
+        self.lease(task, until)
+    }
+
     /// Waits until the client of a run has attached, so that it misses no output. Other tasks do not wait. Cancel-safe.
     fn wait_for_client(&self, _task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {
         std::future::ready(Ok(()))
@@ -231,6 +240,11 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
 
     async fn lease(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
         let leased = self.container(task)?.lease(until).await;
+        leased.map_err(|error| ExecError::from_chain(&error))
+    }
+
+    async fn lease_late(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
+        let leased = self.container(task)?.lease_late(until).await;
         leased.map_err(|error| ExecError::from_chain(&error))
     }
 

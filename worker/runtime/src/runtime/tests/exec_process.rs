@@ -461,3 +461,32 @@ async fn no_link_through_proc_makes_a_directory_of_the_host_the_working_director
     }
     remove(&rig, &container).await;
 }
+
+#[tokio::test]
+async fn a_lease_that_begins_after_an_exec_kills_and_delays_no_exit() {
+    let rig = Rig::new("late-lease");
+    for (id, until, code) in [
+        ("late-lease-expired", std::time::Duration::ZERO, 137),
+        (
+            "late-lease-held",
+            std::time::Duration::from_secs(1 << 32),
+            7,
+        ),
+    ] {
+        let script = "until [ -e /dev/shm/end ]; do sleep 0.05; done; exit 7";
+        let container = started(&rig, &rig.plan(id, script)).await;
+        output_of(&container, "true").await;
+        container.lease_late(until).await.unwrap();
+        if code == 7 {
+            drop(
+                container
+                    .run(&self::script("touch /dev/shm/end"), SOON, KEEP)
+                    .await,
+            );
+        }
+
+        let ended = tokio::time::timeout(SOON, container.wait()).await;
+        assert_eq!(ended.unwrap().code, code);
+        remove(&rig, &container).await;
+    }
+}
