@@ -480,7 +480,7 @@ async fn a_lease_that_begins_after_an_exec_kills_and_delays_no_exit() {
         if code == 7 {
             drop(
                 container
-                    .run(&self::script("touch /dev/shm/end"), SOON, KEEP)
+                    .run(&self::script(": > /dev/shm/end"), SOON, KEEP)
                     .await,
             );
         }
