@@ -1,10 +1,5 @@
 //! The dashboard in headless Chromium, driven through WebDriver.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 

@@ -1,10 +1,5 @@
 //! Traefik and Prometheus find services through the Docker Engine API. Traefik comes from conda-forge.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

@@ -2,12 +2,6 @@
 //!
 //! Run by `.ci/full`: `cargo test --workspace --test oci_runtimes`. It needs root, and Debian's runc and crun.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;

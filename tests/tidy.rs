@@ -5,12 +5,6 @@
 //!
 //! It uses only the standard library, so that `.ci/run` can compile and run it before it builds the workspace.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    reason = "a test ends where it cannot read its files"
-)]
-
 use std::fs;
 use std::path::{Path, PathBuf};
 

@@ -1,10 +1,5 @@
 //! Upgrades a cluster from the last release to this one, node by node, and checks that it works at every step.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

@@ -26,7 +26,7 @@ mod path;
 mod reply_filter;
 mod reset;
 mod route;
-mod socket;
+pub(crate) mod socket;
 mod sysctl;
 mod tunnel_tap;
 mod watch;

@@ -212,7 +212,7 @@ impl Period {
         let millis = time.unix_millis();
         let month = || {
             let time = Timestamp::from_millisecond(millis.cast_signed()).unwrap_or_default();
-            let date = time.to_zoned(TimeZone::UTC).date();
+            let date = time.to_zoned_datetime(TimeZone::UTC).date();
             u64::from(date.year().unsigned_abs()) * 12 + u64::from(date.month().unsigned_abs()) - 1
         };
         match self {

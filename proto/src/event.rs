@@ -71,7 +71,8 @@ macro_rules! words {
 
 words!(
     /// What kind of object an event is about.
-    EventKind, "type",
+    EventKind,
+    "type",
     /// The cluster settings and join tokens.
     Cluster = "cluster",
     /// A node.
@@ -98,7 +99,8 @@ words!(
 
 words!(
     /// What happened.
-    Action, "action",
+    Action,
+    "action",
     /// It was created.
     Create = "create",
     /// It was changed.

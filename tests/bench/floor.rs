@@ -261,7 +261,8 @@ impl Work {
         umount2(".", MntFlags::MNT_DETACH)?;
         let name: &CStr = c"/hello";
         // A word with which it prints nothing: what this program prints is read.
-        Ok(execve(name, &[name, c"sleep", c"1000"], &[c"PATH=/"])?)
+        let Err(error) = execve(name, &[name, c"sleep", c"1000"], &[c"PATH=/"]);
+        Err(error.into())
     }
 
     fn end(&self, pid: Pid) -> anyhow::Result<()> {

@@ -3,12 +3,6 @@
 //!
 //! The lab nodes run this binary too: if any argument is not a benchmark name, it acts as `skep`.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a benchmark is there to print"
-)]
-
 mod backups;
 mod busy;
 mod changes;

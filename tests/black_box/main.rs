@@ -3,15 +3,6 @@
 //! `SKEP_PAIRS` selects pairs, as in `power-loss/*,*/drain`. `SKEP_SEED` sets the seed. `SKEP_SHARE` is any number,
 //! and selects about three of all pairs.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-#![expect(
-    clippy::print_stdout,
-    reason = "each pair reports as soon as it has ended"
-)]
-
 mod clients;
 mod faults;
 mod invariants;

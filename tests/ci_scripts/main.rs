@@ -1,10 +1,5 @@
 //! The scripts in `.ci` that choose what to run, in a scratch repository where `cargo` and `apt-get` are stubs.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};

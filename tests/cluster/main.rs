@@ -1,11 +1,5 @@
 //! End-to-end tests of user workflows on real daemons in a lab.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test ends where an expectation is broken"
-)]
-
 mod backups;
 mod cli;
 mod docker;

@@ -3,11 +3,6 @@
 //!
 //! `SKEP_SEED` and `SKEP_CASES` choose other input. `SKEP_PROGRAM` names another build of skep for the whole projects.
 
-#![expect(
-    clippy::unwrap_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 mod generate;
 mod projects;
 mod values;

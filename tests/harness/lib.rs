@@ -1,13 +1,5 @@
 //! The test harness: builders, the simulated world, invariant checks and an in-process manager.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stderr,
-    reason = "all of this runs in tests only, where a broken expectation is to end the test"
-)]
-
 pub mod builders;
 pub mod check;
 pub mod cluster;

@@ -4,12 +4,6 @@
 //! environment variable selects the active one (mutant schemata: Untch, Offutt and Harrold, 1993). The checkout is only
 //! read.
 
-#![expect(
-    clippy::print_stdout,
-    clippy::print_stderr,
-    reason = "a program that is run by hand says what it found"
-)]
-
 mod build;
 mod schema;
 mod trial;

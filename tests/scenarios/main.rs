@@ -1,10 +1,5 @@
 //! A real manager with fake workers: from a user's call to a worker's report.
 
-#![expect(
-    clippy::expect_used,
-    reason = "a test ends where an expectation is broken"
-)]
-
 mod encryption;
 mod images;
 mod levels;

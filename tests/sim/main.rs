@@ -1,10 +1,5 @@
 //! Runs simulated clusters for any length of time and reports the seeds that break an invariant.
 
-#![expect(
-    clippy::print_stdout,
-    reason = "a program that is run by hand says what it found"
-)]
-
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -2,14 +2,6 @@
 //!
 //! `SKEP_SEED` chooses the first seed and `SKEP_SEEDS` their number. `more_seeds` has the seeds of the slow tier.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    clippy::print_stdout,
-    reason = "a test ends where its expectation breaks, and says how to replay a seed"
-)]
-
 use std::sync::Mutex;
 
 use skep_harness::check::Invariant;

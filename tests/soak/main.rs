@@ -1,12 +1,6 @@
 //! Runs updates, crash loops, execs and log followers for half an hour, and checks that the daemons' memory, threads,
 //! descriptors and disk use are flat after the warm-up.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::panic,
-    reason = "a test ends where an expectation is broken"
-)]
-
 mod growth;
 #[expect(dead_code, reason = "the daemons start the reports")]
 mod heap;

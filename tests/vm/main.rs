@@ -3,14 +3,6 @@
 //! Run `cargo test --workspace --test vm -- --nocapture` as root. It needs `apt-get install qemu-system-x86 mmdebstrap`
 //! and takes minutes, since every instruction is emulated.
 
-#![expect(
-    clippy::unwrap_used,
-    clippy::expect_used,
-    clippy::panic,
-    reason = "a broken expectation is to end the test"
-)]
-#![expect(clippy::print_stdout, reason = "these long tests show their progress")]
-
 mod cgroups;
 mod disk;
 mod encryption;

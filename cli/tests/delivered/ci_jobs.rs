@@ -68,7 +68,10 @@ fn job(name: &str) -> (PathBuf, Node) {
     let mut events = events.filter(|event| {
         !matches!(
             event,
-            Event::StreamStart | Event::StreamEnd | Event::DocumentStart(..) | Event::DocumentEnd
+            Event::StreamStart { .. }
+                | Event::StreamEnd { .. }
+                | Event::DocumentStart { .. }
+                | Event::DocumentEnd { .. }
         )
     });
     let first = events.next().unwrap();
@@ -79,21 +82,21 @@ fn job(name: &str) -> (PathBuf, Node) {
 
 fn node<'a>(event: Event<'a>, rest: &mut impl Iterator<Item = Event<'a>>) -> Node {
     match event {
-        Event::Scalar(text, ..) => Node::Text(text.into_owned()),
-        Event::SequenceStart(..) => {
+        Event::Scalar { value, .. } => Node::Text(value.into_owned()),
+        Event::SequenceStart { .. } => {
             let mut list = Vec::new();
             loop {
                 match rest.next().unwrap() {
-                    Event::SequenceEnd => return Node::List(list),
+                    Event::SequenceEnd { .. } => return Node::List(list),
                     event => list.push(node(event, rest)),
                 }
             }
         }
-        Event::MappingStart(..) => {
+        Event::MappingStart { .. } => {
             let mut map = BTreeMap::new();
             loop {
                 match rest.next().unwrap() {
-                    Event::MappingEnd => return Node::Map(map),
+                    Event::MappingEnd { .. } => return Node::Map(map),
                     event => {
                         let key = node(event, rest).text().to_owned();
                         let value = rest.next().unwrap();

@@ -64,7 +64,7 @@ impl Node {
         let memory = self.guard_memory(guard);
         let mut previous: Option<HostProblems> = None;
         let mut firewall = FirewallWatch::default();
-        for round in 1_u64.. {
+        for round in 1..=u64::MAX {
             let is_healthy = previous.as_ref().is_some_and(HostProblems::is_empty)
                 && self.problems.borrow().is_empty();
             let found = if is_healthy && !round.is_multiple_of(HEALTHY_PERIOD) {

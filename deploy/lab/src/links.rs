@@ -12,7 +12,8 @@ use nix::sched::{CloneFlags, setns};
 use rtnetlink::packet_route::link::{InfoData, InfoVeth};
 use rtnetlink::packet_route::neighbour::NeighbourState;
 use rtnetlink::{
-    Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder,
+    Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, LinkVeth, NeighbourMessageBuilder,
+    RouteMessageBuilder,
 };
 
 use super::error::LabError;
@@ -55,7 +56,7 @@ pub(crate) fn attach(switch: Proc, machine: Proc, spec: &LinkSpec<'_>) -> Result
             .setns_by_fd(target.as_raw_fd())
             .build();
         let link = LinkMessageBuilder::<LinkVeth>::new(spec.name, PORT)
-            .set_info_data(InfoData::Veth(InfoVeth::Peer(peer)))
+            .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(peer)]))
             .controller(bridge)
             .up()
             .build();
@@ -67,14 +68,14 @@ pub(crate) fn attach(switch: Proc, machine: Proc, spec: &LinkSpec<'_>) -> Result
         let port = net.index(PORT).await?;
         net.0
             .address()
-            .add(port, IpAddr::V4(address), 24)
+            .add_ip(port, IpAddr::V4(address), 24)
             .execute()
             .await?;
         net.up(PORT).await?;
         if address == gateway {
             return Ok(());
         }
-        let route = RouteMessageBuilder::<Ipv4Addr>::new()
+        let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
             .gateway(gateway)
             .build();
         net.0.route().add(route).execute().await
@@ -87,7 +88,7 @@ pub(crate) fn detach(switch: Proc, name: &str) -> Result<(), LabError> {
         switch,
         &format!("remove the link of {name}"),
         async |net: Net| match net.find(name).await? {
-            Some(index) => net.0.link().del(index).execute().await,
+            Some(index) => net.0.link().del_ifindex(index).execute().await,
             None => Ok(()),
         },
     )
@@ -97,7 +98,7 @@ pub(crate) fn detach(switch: Proc, name: &str) -> Result<(), LabError> {
 pub(crate) fn cut(switch: Proc, name: &str) -> Result<(), LabError> {
     within(switch, &format!("disconnect {name}"), async |net: Net| {
         let index = net.index(name).await?;
-        let link = LinkUnspec::new_with_index(index).nocontroller().build();
+        let link = LinkUnspec::new_with_ifindex(index).nocontroller().build();
         net.0.link().set(link).execute().await
     })
 }
@@ -107,7 +108,9 @@ pub(crate) fn heal(switch: Proc, name: &str) -> Result<(), LabError> {
     within(switch, &format!("reconnect {name}"), async |net: Net| {
         let bridge = net.index(BRIDGE).await?;
         let index = net.index(name).await?;
-        let link = LinkUnspec::new_with_index(index).controller(bridge).build();
+        let link = LinkUnspec::new_with_ifindex(index)
+            .controller(bridge)
+            .build();
         net.0.link().set(link).execute().await
     })
 }
@@ -124,13 +127,12 @@ pub(crate) fn divert(machine: Proc, to: Ipv4Addr, lost: bool) -> Result<(), LabE
                 true => (mac(Ipv4Addr::UNSPECIFIED), NeighbourState::Permanent),
                 false => (mac(to), NeighbourState::Stale),
             };
-            let entry = net.0.neighbours().add(port, IpAddr::V4(to));
-            entry
+            let entry = NeighbourMessageBuilder::new()
+                .ifindex(port)
+                .destination(IpAddr::V4(to))
                 .link_layer_address(&address)
-                .state(state)
-                .replace()
-                .execute()
-                .await
+                .state(state);
+            net.0.neighbour().replace(entry.build()).execute().await
         },
     )
 }
@@ -159,10 +161,10 @@ struct Net(Handle);
 
 impl Net {
     async fn find(&self, name: &str) -> Result<Option<u32>, rtnetlink::Error> {
-        let mut found = self.0.link().get().match_name(name.to_string()).execute();
+        let mut found = self.0.link().dump().match_name(name).execute();
         match found.try_next().await {
             Ok(link) => Ok(link.map(|l| l.header.index)),
-            Err(rtnetlink::Error::NetlinkError(e)) if e.raw_code() == -libc::ENODEV => Ok(None),
+            Err(rtnetlink::Error::NetlinkError(e)) if e.code == -libc::ENODEV => Ok(None),
             Err(e) => Err(e),
         }
     }
@@ -176,7 +178,7 @@ impl Net {
         let index = self.index(name).await?;
         self.0
             .link()
-            .set(LinkUnspec::new_with_index(index).up().build())
+            .set(LinkUnspec::new_with_ifindex(index).up().build())
             .execute()
             .await
     }

@@ -134,7 +134,7 @@ fn advance(
     let config = &service.spec.update;
     if !std::mem::take(&mut rebalance.active).is_empty() {
         // A moved task that fails within the monitor time stops the rebalance.
-        let delay = Some(config.delay).filter(|_| !rebalance.waiting.is_empty());
+        let delay = (!rebalance.waiting.is_empty()).then_some(config.delay);
         rebalance.next = draft
             .now
             .after(config.monitor.max(delay.unwrap_or_default()));

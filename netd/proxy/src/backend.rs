@@ -341,7 +341,7 @@ impl Backend {
     pub fn tick(&self) {
         let _ = self
             .penalty
-            .fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
+            .try_update(Relaxed, Relaxed, |it| it.checked_sub(1));
         self.idle
             .lock()
             .retain(|(it, since)| it.is_ready() && since.elapsed() < IDLE_TIMEOUT);

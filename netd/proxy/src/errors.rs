@@ -86,7 +86,7 @@ struct Checks {
 
 impl ErrorRecord {
     pub fn record(&self, is_error: bool) {
-        let _ = self.recent.fetch_update(Relaxed, Relaxed, |bits| {
+        let _ = self.recent.try_update(Relaxed, Relaxed, |bits| {
             let mut next = (bits.max(1) << 1) | u32::from(is_error);
             if next.ilog2() > RECENT {
                 next = (next & ((1 << RECENT) - 1)) | (1 << RECENT);

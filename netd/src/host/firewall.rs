@@ -5,7 +5,7 @@ mod fix;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use bytes::BytesMut;
+use libc::NETLINK_NETFILTER;
 use netlink_packet_core::{
     Emitable, NLM_F_DUMP, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage, NetlinkPayload, Nla,
 };
@@ -17,10 +17,10 @@ use netlink_packet_netfilter::nftables::{
 use netlink_packet_netfilter::{
     NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily,
 };
-use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
 use super::probe::FILTER_TABLE;
+use crate::kernel::socket::receive;
 use crate::names::TABLE;
 
 pub use crate::kernel::nft_dump::input::{has_legacy_filter, input_filter};
@@ -28,8 +28,6 @@ pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
 
 /// The name prefix of skep's interfaces in the host namespace.
 const INTERFACE_PREFIX: &[u8] = b"skep";
-/// The maximum size of one part of a netlink response.
-const RECV_BUFFER_SIZE: usize = 64 * 1024;
 /// The maximum number of parts in a response: about 100,000 rules.
 const MAX_PARTS: usize = 10_000;
 /// The table of firewalld.
@@ -309,7 +307,7 @@ fn has_verdict(parts: &[ExpressionAttribute], code: u32) -> bool {
 
 /// Dumps all nftables objects of one kind, with their families.
 fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTablesMessage)>> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
     let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
@@ -322,9 +320,9 @@ fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTables
     socket.send(&bytes, 0)?;
     let bad = |_| io::Error::from(io::ErrorKind::InvalidData);
     let mut all = Vec::new();
+    let mut part = Vec::new();
     for _ in 0..MAX_PARTS {
-        let mut part = BytesMut::with_capacity(RECV_BUFFER_SIZE);
-        socket.recv(&mut part, 0)?;
+        receive(&socket, &mut part)?;
         let mut rest: &[u8] = &part;
         while !rest.is_empty() {
             let length = NetlinkBuffer::new_checked(rest).map_err(bad)?.length();

@@ -126,8 +126,9 @@ pub(super) fn is_empty(socket: &Socket) -> io::Result<bool> {
     header.set_message_type(STATISTICS);
     header.set_flags(NLM_F_REQUEST);
     socket.send(&request, 0)?;
-    let mut response = Vec::with_capacity(256);
-    socket.recv(&mut response, 0)?;
+    let mut response = [0; 256];
+    let length = socket.recv(&mut response, 0)?;
+    let response = &response[..length];
     let is_answer =
         NetlinkBuffer::new_checked(&response).is_ok_and(|it| it.message_type() == STATISTICS);
     let attributes = response

@@ -5,12 +5,12 @@ use std::io;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use netlink_packet_core::{NetlinkMessage, NetlinkPayload};
+use libc::NETLINK_ROUTE;
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::Socket;
-use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::errno::Errno;
 use parking_lot::Mutex;
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 

@@ -159,8 +159,7 @@ impl NetlinkHandle {
     {
         let open = || async {
             let socket = socket::open_netfilter(Arc::clone(&self.ns)).await?;
-            let mut address = netlink_sys::SocketAddr::new(0, 0);
-            socket.get_address(&mut address)?;
+            let address = socket.local_addr()?;
             self.netfilter_port.get_or_init(|| address.port_number());
             Ok::<_, io::Error>(Arc::new(Mutex::new(socket)))
         };

@@ -6,13 +6,13 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::RawFd;
 use std::time::Duration;
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
     AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
-    InfoVeth, InfoVxlan, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage,
-    MacVlanMode, State,
+    InfoVeth, InfoVxlan, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo, LinkMessage, MacVlanMode,
+    State,
 };
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use rtnetlink::{
     LinkBridge, LinkBridgePort, LinkMacVlan, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan,
 };
@@ -97,7 +97,7 @@ pub(super) async fn add_veth(
     let mut link = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(name)
         .mtu(mtu)
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(far)));
+        .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(far)]));
     if let Some(mac) = near {
         link = link.address(mac.0.to_vec());
     }
@@ -110,7 +110,7 @@ pub(super) async fn add_shared_port(handle: &Handle, mtu: u32) -> io::Result<()>
     let link = LinkMessageBuilder::<LinkVeth>::new_with_info_kind(InfoKind::Veth)
         .name(SHARED_PORT)
         .mtu(mtu)
-        .set_info_data(InfoData::Veth(InfoVeth::Peer(parent)));
+        .set_info_data(InfoData::Veth(vec![InfoVeth::Peer(parent)]));
     match change(handle, RouteNetlinkMessage::NewLink(link.build()), NEW).await {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
         done => done,
@@ -222,7 +222,7 @@ pub(super) async fn list(
     seen: &mut NamespaceSnapshot,
 ) -> io::Result<BTreeMap<u32, String>> {
     let mut request = LinkMessage::default();
-    request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+    request.attributes = vec![LinkAttribute::ExtMask(LinkExtMask::SkipStats)];
     let all = dump(handle, RouteNetlinkMessage::GetLink(request)).await?;
     let all: Vec<LinkMessage> = all
         .into_iter()

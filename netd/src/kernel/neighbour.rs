@@ -4,19 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 
 use super::socket::{Handle, change, dump};
 use crate::names::Mac;
 use crate::step::{Forwarding, NamespaceSnapshot, Neighbour, Step};
 
 const PUT: u16 = NLM_F_CREATE | NLM_F_REPLACE;
-/// NUD_NOARP and NUD_REACHABLE, which suit both bridge and VXLAN. A bridge treats a permanent entry as its own address.
-const STATIC: u16 = 0x40 | 0x02;
+/// This suits both bridge and VXLAN. A bridge treats a permanent entry as its own address.
+const STATIC: NeighbourState = NeighbourState::NoArp.union(NeighbourState::Reachable);
 
 /// What a notification says about an entry.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -159,7 +159,7 @@ pub(super) async fn list_forwarding(
         };
         if remote.is_some() {
             seen.forwarding.insert(Forwarding { dev, mac, remote });
-        } else if entry.header.state == NeighbourState::Noarp {
+        } else if entry.header.state == NeighbourState::NoArp {
             seen.bridged.insert((dev, mac));
         }
     }
@@ -209,7 +209,7 @@ fn forwarding(index: u32, entry: &Forwarding) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
     message.header.family = AddressFamily::Bridge;
     message.header.ifindex = index;
-    message.header.state = NeighbourState::Other(STATIC);
+    message.header.state = STATIC;
     // One message creates both entries: the bridge's (to this port) and the tunnel's (to the VTEP).
     message.header.flags = NeighbourFlags::Controller;
     message

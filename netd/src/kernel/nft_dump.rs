@@ -6,7 +6,6 @@ pub(crate) mod input;
 
 use std::io;
 
-use bytes::BytesMut;
 use netlink_packet_core::{
     DefaultNla, Emitable, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR,
     NetlinkBuffer, NlasIterator,
@@ -14,7 +13,7 @@ use netlink_packet_core::{
 use netlink_sys::Socket;
 
 use super::nft_expr::text;
-use super::socket::{DUMP_TRIES, MAX_RESPONSE_LEN};
+use super::socket::{self, DUMP_TRIES};
 use crate::names::{CONTACTED_TABLE, TABLE};
 use crate::nft::{Datum, Family, Policy};
 use crate::ruleset::{ChainContent, Ruleset};
@@ -217,9 +216,9 @@ fn dump(socket: &Socket, kind: u16, family: u8, filter: &[DefaultNla]) -> io::Re
 /// Reads a dump to its end. Returns `None` if it is inconsistent.
 fn receive(socket: &Socket) -> io::Result<Option<Vec<Object>>> {
     let (mut objects, mut consistent) = (Vec::new(), true);
+    let mut buffer = Vec::new();
     loop {
-        let mut buffer = BytesMut::with_capacity(MAX_RESPONSE_LEN);
-        socket.recv(&mut buffer, 0)?;
+        socket::receive(socket, &mut buffer)?;
         let mut rest: &[u8] = &buffer;
         while let Ok(message) = NetlinkBuffer::new_checked(rest) {
             consistent &= message.flags() & NLM_F_DUMP_INTR == 0;

@@ -5,12 +5,12 @@
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::tc::{
     TcAttribute, TcBpfFlags, TcFilterBpfOption, TcHandle, TcMessage, TcOption,
 };
 use netlink_sys::Socket;
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 
 use super::bpf::{self, Instruction};
 use super::socket::{Handle, change};
@@ -63,14 +63,11 @@ pub(super) fn load() -> io::Result<OwnedFd> {
 /// Attaches the program to a device's egress. Returns whether it was missing.
 pub(super) async fn add(handle: &Handle, device: &str, program: &OwnedFd) -> io::Result<bool> {
     let index = link::index_of(handle, device).await?.cast_signed();
-    let clsact = |minor| TcHandle {
-        minor,
-        ..TcHandle::CLSACT
-    };
+    let clsact = |minor| TcHandle::new(TcHandle::CLSACT.major, minor);
     let mut qdisc = TcMessage::with_index(index);
     (qdisc.header.parent, qdisc.header.handle) = (TcHandle::CLSACT, clsact(0));
     qdisc.attributes = vec![TcAttribute::Kind("clsact".to_owned())];
-    create(handle, RouteNetlinkMessage::NewQueueDiscipline(qdisc)).await?;
+    create(handle, RouteNetlinkMessage::NewQdisc(qdisc)).await?;
 
     let options = [
         TcFilterBpfOption::ProgFd(program.as_raw_fd().cast_unsigned()),
@@ -84,7 +81,7 @@ pub(super) async fn add(handle: &Handle, device: &str, program: &OwnedFd) -> io:
         TcAttribute::Kind("bpf".to_owned()),
         TcAttribute::Options(options.map(TcOption::Bpf).into()),
     ];
-    create(handle, RouteNetlinkMessage::NewTrafficFilter(filter)).await
+    create(handle, RouteNetlinkMessage::NewFilter(filter)).await
 }
 
 async fn create(handle: &Handle, message: RouteNetlinkMessage) -> io::Result<bool> {

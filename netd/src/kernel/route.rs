@@ -5,13 +5,13 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::route::{
     RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE};
 use rtnetlink::{AddressMessageBuilder, RouteMessageBuilder};
 
 use super::socket::{Handle, change, dump};
@@ -29,14 +29,14 @@ const FALLBACK_PRIORITY: u32 = 32_768;
 
 pub(super) async fn add_address(handle: &Handle, index: u32, address: Ipv4Net) -> io::Result<()> {
     let message = AddressMessageBuilder::<Ipv4Addr>::new()
-        .index(index)
+        .ifindex(index)
         .address(address.addr(), address.prefix_len())
         .build();
     change(handle, RouteNetlinkMessage::NewAddress(message), PUT).await
 }
 
 pub(super) async fn add(handle: &Handle, index: u32, route: &Route) -> io::Result<()> {
-    let mut message = RouteMessageBuilder::<Ipv4Addr>::new()
+    let mut message = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .output_interface(index)
         .destination_prefix(route.to.network(), route.to.prefix_len());
     message = match route.via {
@@ -53,7 +53,7 @@ pub(super) async fn add_source_route(
     from: Ipv4Addr,
     via: Ipv4Addr,
 ) -> io::Result<()> {
-    let route = RouteMessageBuilder::<Ipv4Addr>::new()
+    let route = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .output_interface(index)
         .destination_prefix(Ipv4Addr::UNSPECIFIED, 0)
         .gateway(via)
@@ -83,7 +83,7 @@ pub(super) async fn drop_from_table(
 ) -> io::Result<()> {
     let mut message = table_route(index, route);
     // These values match a route of any scope and origin.
-    message.header.scope = RouteScope::NoWhere;
+    message.header.scope = RouteScope::Nowhere;
     message.header.protocol = RouteProtocol::Unspec;
     ignoring(
         libc::ESRCH,
@@ -97,7 +97,7 @@ fn table_route(index: u32, route: &TableRoute) -> RouteMessage {
         RouteKind::Local => (RouteType::Local, RouteScope::Host),
         RouteKind::Broadcast => (RouteType::Broadcast, RouteScope::Link),
     };
-    let message = RouteMessageBuilder::<Ipv4Addr>::new()
+    let message = RouteMessageBuilder::<Ipv4Addr>::new_static()
         .output_interface(index)
         .destination_prefix(route.to.network(), route.to.prefix_len())
         .table_id(route.table)

@@ -10,14 +10,16 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, LazyLock};
 
-use netlink_packet_core::{
-    NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
-    NetlinkPayload,
-};
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_sys::{Socket, SocketAddr};
 use nix::sys::socket::{setsockopt, sockopt};
+use rtnetlink::packet_core::{
+    Emitable, NLM_F_ACK, NLM_F_DUMP, NLM_F_DUMP_INTR, NLM_F_REQUEST, NetlinkBuffer, NetlinkMessage,
+    NetlinkPayload,
+};
+use rustix::buffer::spare_capacity;
+use rustix::net::RecvFlags;
 use tokio::sync::Mutex;
 
 use super::{blocking, netns};
@@ -27,7 +29,7 @@ pub(super) const DUMP_TRIES: usize = 16;
 /// Socket buffer size, for one batch of rules and its responses.
 pub(super) const NETFILTER_BUFFER: usize = 8 * 1024 * 1024;
 /// The largest response that the kernel sends at once.
-pub(super) const MAX_RESPONSE_LEN: usize = 64 * 1024;
+const MAX_RESPONSE_LEN: usize = 64 * 1024;
 
 /// The port of this process's netfilter socket in each namespace, by which a socket filter recognises its changes. The kernel
 /// assigns only process IDs and negative numbers.
@@ -73,19 +75,27 @@ fn netfilter_at(port: u32) -> io::Result<Socket> {
 }
 
 /// Opens a socket in the calling thread's namespace.
-pub(super) fn open(protocol: isize) -> io::Result<Socket> {
+pub(super) fn open(protocol: i32) -> io::Result<Socket> {
     open_at(protocol, 0)
 }
 
 /// For port 0, the kernel chooses one.
-fn open_at(protocol: isize, port: u32) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+fn open_at(protocol: i32, port: u32) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     socket.bind(&SocketAddr::new(port, 0))?;
     socket.connect(&SocketAddr::new(0, 0))?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     // Otherwise the kernel copies each rejected request into its response.
     socket.set_cap_ack(true)?;
     Ok(socket)
+}
+
+/// Replaces the content of `buffer` with the next datagram. [`Socket::recv`] would need all of it zeroed first.
+pub(crate) fn receive(socket: &Socket, buffer: &mut Vec<u8>) -> io::Result<()> {
+    buffer.clear();
+    buffer.reserve(MAX_RESPONSE_LEN);
+    rustix::net::recv(socket, spare_capacity(buffer), RecvFlags::empty())?;
+    Ok(())
 }
 
 /// Reads all pending responses, and passes the bytes of each message to `each`.
@@ -97,10 +107,8 @@ pub(super) fn receive_each(socket: &Socket, each: &mut dyn FnMut(&[u8])) -> io::
 
     let mut buffer = BUFFER.take();
     loop {
-        buffer.clear();
-        buffer.reserve(MAX_RESPONSE_LEN);
-        match socket.recv(&mut buffer, 0) {
-            Ok(_) => {}
+        match receive(socket, &mut buffer) {
+            Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 BUFFER.set(buffer);
                 return Ok(());
@@ -109,7 +117,7 @@ pub(super) fn receive_each(socket: &Socket, each: &mut dyn FnMut(&[u8])) -> io::
         }
         let mut rest: &[u8] = &buffer;
         while !rest.is_empty() {
-            let header = NetlinkBuffer::new_checked(rest);
+            let header = NetlinkBuffer::new(rest);
             let length = header.map_err(|_| io::ErrorKind::InvalidData)?.length();
             let length = usize::try_from(length).unwrap_or(rest.len());
             let message;
@@ -123,9 +131,8 @@ pub(super) fn receive_each(socket: &Socket, each: &mut dyn FnMut(&[u8])) -> io::
 fn exchange(socket: &Socket, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
     let mut request = NetlinkMessage::from(message);
     request.header.flags = NLM_F_REQUEST | flags;
-    request.finalize();
-    let mut bytes = vec![0; request.buffer_len()];
-    request.serialize(&mut bytes);
+    let mut bytes = Vec::new();
+    request.emit(&mut bytes).map_err(io::Error::other)?;
     socket.send(&bytes, 0)?;
     let (mut responses, mut refusal) = (Responses::default(), None);
     receive_each(socket, &mut |bytes| {
@@ -137,7 +144,7 @@ fn exchange(socket: &Socket, message: RouteNetlinkMessage, flags: u16) -> io::Re
         responses.interrupted |= response.header.flags & NLM_F_DUMP_INTR != 0;
         match response.payload {
             NetlinkPayload::InnerMessage(found) => responses.objects.push(found),
-            NetlinkPayload::Error(error) if error.code.is_some() => refusal = Some(error.to_io()),
+            NetlinkPayload::Error(error) if !error.is_ack() => refusal = Some(error.to_io()),
             NetlinkPayload::Error(_) | NetlinkPayload::Done(_) => responses.complete = true,
             _ => {}
         }

@@ -7,10 +7,10 @@ use std::io::{self, IoSliceMut};
 use std::os::fd::{AsRawFd, RawFd};
 use std::time::Duration;
 
+use libc::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
+use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use netlink_sys::Socket;
-use netlink_sys::protocols::{NETLINK_NETFILTER, NETLINK_ROUTE};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg, setsockopt, sockopt};
 use socket2::{SockFilter, SockRef};
@@ -51,10 +51,10 @@ pub(super) struct Notifications {
 }
 
 /// Opens a socket for these groups of all namespaces that have an id in the calling thread's.
-pub(super) fn open(protocol: isize, groups: &[u32]) -> io::Result<Socket> {
-    let mut socket = Socket::new(protocol)?;
+pub(super) fn open(protocol: i32, groups: &[u32]) -> io::Result<Socket> {
+    let socket = Socket::new(protocol)?;
     socket.bind_auto()?;
-    socket.set_non_blocking(true)?;
+    socket.set_nonblocking(true)?;
     socket.set_listen_all_namespaces(true)?;
     setsockopt(&socket, sockopt::RcvBufForce, &BUFFER)?;
     groups
@@ -105,10 +105,10 @@ fn without_learned_neighbours() -> [SockFilter; 9] {
 
 /// Returns the id of the namespace `fd` in the namespace of `host`, after assigning one if it has none.
 pub(super) async fn id_of(host: &Handle, fd: RawFd) -> io::Result<i32> {
-    let mut request = NsidMessage::default();
-    request.attributes = vec![NsidAttribute::Fd(fd.cast_unsigned())];
+    let mut request = NsIdMessage::default();
+    request.attributes = vec![NsIdAttribute::Fd(fd.cast_unsigned())];
     let mut assign = request.clone();
-    assign.attributes.push(NsidAttribute::Id(-1));
+    assign.attributes.push(NsIdAttribute::Id(-1));
     match change(host, RouteNetlinkMessage::NewNsId(assign), 0).await {
         Err(error) if error.raw_os_error() != Some(libc::EEXIST) => return Err(error),
         _ => {}
@@ -122,7 +122,7 @@ pub(super) async fn id_of(host: &Handle, fd: RawFd) -> io::Result<i32> {
         .attributes
         .iter()
         .find_map(|attribute| match attribute {
-            NsidAttribute::Id(id) => Some(*id),
+            NsIdAttribute::Id(id) => Some(*id),
             _ => None,
         });
     id.ok_or_else(|| io::ErrorKind::InvalidData.into())

@@ -411,7 +411,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
         let inside = self.netd.kernel.look(ns).await.map_err(failed)?;
         // Any container that joins the namespace of a standalone one may configure it.
         let is_self_managed = task.is_standalone() || self.limits.self_managed.contains(&task);
-        let inside = Some(&inside).filter(|_| !is_self_managed);
+        let inside = (!is_self_managed).then_some(&inside);
         let mut recreated = false;
         for wire in wires {
             recreated |= self.check_wire(wire, inside).await.map_err(failed)?;

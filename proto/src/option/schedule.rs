@@ -7,7 +7,7 @@ use croner::{
     CivilDate, CivilDateTime, CivilTime, Cron, CronDateTime, CronError, Resolution, Weekday,
 };
 use jiff::tz::{AmbiguousOffset, TimeZone, TimeZoneDatabase};
-use jiff::{SignedDuration, Timestamp, Zoned, civil};
+use jiff::{SignedDuration, Timestamp, ZonedDateTime, civil};
 
 use crate::time::WallTime;
 
@@ -75,7 +75,7 @@ impl Schedule {
 
     fn local(&self, time: WallTime) -> Option<LocalTime> {
         let time = Timestamp::from_second((time.unix_millis() / 1000).cast_signed()).ok()?;
-        Some(LocalTime(time.to_zoned(self.zone.clone())))
+        Some(LocalTime(time.to_zoned_datetime(self.zone.clone())))
     }
 }
 
@@ -142,7 +142,7 @@ fn locate(expression: &str, error: &CronError) -> String {
 
 /// croner's own adapter is for another major version of jiff.
 #[derive(Clone)]
-struct LocalTime(Zoned);
+struct LocalTime(ZonedDateTime);
 
 impl LocalTime {
     fn wall(&self) -> Option<WallTime> {
@@ -180,7 +180,7 @@ impl CronDateTime for LocalTime {
         let year = i16::try_from(it.year()).unwrap_or(i16::MAX);
         let resolved =
             civil::DateTime::new(year, month, day, hour, minute, second, 0).and_then(|time| {
-                let time = self.0.time_zone().to_ambiguous_zoned(time);
+                let time = self.0.time_zone().to_ambiguous_zoned_datetime(time);
                 Ok(match time.offset() {
                     AmbiguousOffset::Gap { .. } => Resolution::Gap,
                     AmbiguousOffset::Unambiguous { .. } => {

@@ -70,7 +70,6 @@ impl Observations {
     }
 
     /// Checks a reported time against the observed one.
-    #[expect(clippy::print_stdout, reason = "how near it was is a figure to keep")]
     pub fn agrees(&self, what: &str, reported: i64, (from, to): TimeRange) {
         let off = reported - reported.clamp(from, to.max(from));
         println!(

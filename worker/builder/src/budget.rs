@@ -29,9 +29,7 @@ pub struct Budget(AtomicUsize);
 impl Budget {
     pub fn charge(&self, bytes: usize) -> Result<(), String> {
         let add = |spent: usize| spent.checked_add(bytes).filter(|it| *it <= TOTAL.max);
-        let charged = self
-            .0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+        let charged = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         charged.map(drop).map_err(|_| TOTAL.exceeded())
     }
 

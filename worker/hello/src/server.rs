@@ -101,7 +101,7 @@ fn start_another(server: &Arc<Server>) {
     let more = |threads: usize| (threads < THREADS).then_some(threads + 1);
     let counted = server
         .threads
-        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, more);
+        .try_update(Ordering::SeqCst, Ordering::SeqCst, more);
     if counted.is_err() {
         return;
     }

@@ -189,7 +189,7 @@ pub enum FrameError {
 /// Appends a frame to `to`. Returns false and leaves `to` unchanged if the value cannot be encoded or is too long.
 #[must_use]
 pub fn encode<T: Serialize>(value: &T, to: &mut Vec<u8>) -> bool {
-    let Ok(body) = postcard::to_stdvec(value) else {
+    let Ok(body) = postcard::to_vec(value) else {
         return false;
     };
     if body.len() > MAX_FRAME {
@@ -228,7 +228,7 @@ pub fn decode<T: DeserializeOwned>(from: &[u8]) -> Result<Option<(T, usize)>, Fr
 /// Encodes the content of a state file.
 #[must_use]
 pub fn encode_state(note: &StateRecord) -> Vec<u8> {
-    postcard::to_stdvec(note).unwrap_or_default()
+    postcard::to_vec(note).unwrap_or_default()
 }
 
 /// Decodes a state file; `None` if it is corrupt or from a newer release.

@@ -71,7 +71,9 @@ fn seconds(text: &str) -> Option<Duration> {
 }
 
 fn local(text: &str) -> Result<Timestamp, jiff::Error> {
-    let zoned = text.parse::<DateTime>()?.to_zoned(TimeZone::system())?;
+    let zoned = text
+        .parse::<DateTime>()?
+        .to_zoned_datetime(TimeZone::system())?;
     Ok(zoned.timestamp())
 }
 
@@ -118,7 +120,7 @@ mod tests {
         check("77.000", 77);
         check("1970-01-01T00:01:17Z", 77);
         check("1970-01-01T01:01:17+01:00", 77);
-        let day = jiff::civil::date(2026, 12, 20).to_zoned(TimeZone::system());
+        let day = jiff::civil::date(2026, 12, 20).to_zoned_datetime(TimeZone::system());
         let day = day.unwrap().timestamp().as_second();
         check("2026-12-20T00:00:00", day.try_into().unwrap());
         check("2026-12-20", day.try_into().unwrap());

@@ -144,7 +144,7 @@ fn clock(event: &Event) -> String {
     Timestamp::from_millisecond(millis).map_or_else(
         |_| String::new(),
         |at| {
-            let zoned = at.to_zoned(TimeZone::system());
+            let zoned = at.to_zoned_datetime(TimeZone::system());
             let text = zoned.strftime("%Y-%m-%dT%H:%M:%S%.9f%:z").to_string();
             text.replace("+00:00", "Z")
         },

@@ -139,7 +139,7 @@ fn job_row(job: wire::Job) -> JobRow {
 }
 
 fn run_row(run: wire::JobRun) -> RunRow {
-    let started = Some(run.started_ms).filter(|_| run.status() != wire::RunStatus::Skipped);
+    let started = (run.status() != wire::RunStatus::Skipped).then_some(run.started_ms);
     let seconds = started
         .zip(run.ended_ms)
         .map(|(start, end)| end.saturating_sub(start).div_ceil(1000));

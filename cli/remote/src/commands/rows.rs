@@ -18,7 +18,7 @@ use skep_proto::wire;
 /// Formats a time as Docker's lists do, in the local time zone: `2026-01-31 12:00:00 +0000 UTC`.
 pub(crate) fn stamp(at: &str) -> String {
     let stamp = |at: Timestamp| {
-        let at = at.to_zoned(TimeZone::system());
+        let at = at.to_zoned_datetime(TimeZone::system());
         at.strftime("%Y-%m-%d %H:%M:%S %z %Z").to_string()
     };
     at.parse().map_or_else(|_| String::new(), stamp)

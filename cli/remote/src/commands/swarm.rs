@@ -46,7 +46,9 @@ pub(crate) async fn run(client: &Client, command: SwarmRequest) -> anyhow::Resul
         SwarmRequest::Unlock => unlock::unlock(client).await,
         SwarmRequest::UnlockKey(args) => unlock::key(client, &args).await,
         SwarmRequest::Update(args) => update(client, args).await,
-        SwarmRequest::Backup(args) => backup::save(client, &args).await,
+        SwarmRequest::Backup(args) => backup::save(client, &args)
+            .await
+            .map(|()| ExitCode::SUCCESS),
         SwarmRequest::Restore(args) => backup::restore(client, &args).await,
     }
 }
@@ -84,7 +86,7 @@ async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
     // With `--force-new-cluster` the manager keeps its listen address; only an explicit port is checked against it.
     let place = args.door.advertise_addr.as_ref();
     let is_typed = place.is_some_and(|place| place.port.is_some());
-    let listen = Some(listen).filter(|_| is_typed || !args.force_new_cluster);
+    let listen = (is_typed || !args.force_new_cluster).then_some(listen);
     let message = wire::InitRequest {
         advertise: advertise.map(wire::Address::from),
         listen: listen.map(wire::Address::from),

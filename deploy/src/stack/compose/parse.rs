@@ -56,8 +56,8 @@ fn documents(file: &str, text: &str, budget: &Budget) -> Result<Vec<Node>, Compo
     let mut documents = Vec::new();
     while let Some((event, span)) = reader.next()? {
         match event {
-            Event::StreamStart | Event::StreamEnd | Event::DocumentStart(..) => {}
-            Event::DocumentEnd => reader.anchors.clear(),
+            Event::StreamStart { .. } | Event::StreamEnd { .. } | Event::DocumentStart { .. } => {}
+            Event::DocumentEnd { .. } => reader.anchors.clear(),
             event => documents.push(reader.node(event, &span)?),
         }
     }
@@ -70,8 +70,8 @@ fn events(text: &str) -> Parser<'_, StrInput<'_>> {
     Parser::new_from_str_with_options(text, options)
 }
 
-/// Inserts what YAML requires and Docker's parser does not: spaces before a comment and before the next line of a quoted
-/// string, and quotes around the dash of `[cat, -]`. No value or line number changes.
+/// Inserts what YAML requires and Docker's parser does not: spaces before a comment and before a tab that indents a
+/// line, and quotes around the dash of `[cat, -]`. No value or line number changes.
 fn loosened<'a>(file: &str, text: &'a str, budget: &Budget) -> Result<Cow<'a, str>, ComposeError> {
     let mut text = Cow::Borrowed(text);
     loop {
@@ -93,9 +93,7 @@ fn loosened<'a>(file: &str, text: &'a str, budget: &Budget) -> Result<Cow<'a, st
                 text.to_mut().replace_range(at..=at, "'-'");
                 continue;
             }
-            ErrorKind::InvalidQuotedScalarIndent | ErrorKind::TabInIndentation => {
-                (line_start, before.len() - line_start + INDENT)
-            }
+            ErrorKind::TabInIndentation => (line_start, before.len() - line_start + INDENT),
             _ => break,
         };
         // The file is parsed again for each place.
@@ -150,11 +148,17 @@ impl<'a> Reader<'a> {
         self.check_depth(&at, 1)?;
         self.depth += 1;
         let (value, anchor, tag) = match event {
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar {
+                value: text,
+                style,
+                anchor_id,
+                tag,
+                ..
+            } => {
                 let texts = tag
                     .as_deref()
                     .is_some_and(|tag| core_name(tag) == Some("str"));
-                let quoted = style != ScalarStyle::Plain || texts;
+                let quoted = !matches!(style, ScalarStyle::Plain { .. }) || texts;
                 let null = !quoted && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 self.budget.charge(&at, VALUE + text.len())?;
                 let text = text.into_owned();
@@ -163,13 +167,13 @@ impl<'a> Reader<'a> {
                 } else {
                     Value::Text { text, quoted }
                 };
-                (value, anchor, tag)
+                (value, anchor_id, tag)
             }
-            Event::SequenceStart(_, anchor, tag) => (self.list(&at)?, anchor, tag),
-            Event::MappingStart(_, anchor, tag) => (self.map(&at)?, anchor, tag),
-            Event::Alias(anchor) => {
+            Event::SequenceStart { anchor_id, tag, .. } => (self.list(&at)?, anchor_id, tag),
+            Event::MappingStart { anchor_id, tag, .. } => (self.map(&at)?, anchor_id, tag),
+            Event::Alias { anchor_id, .. } => {
                 self.depth -= 1;
-                return self.alias(anchor, &at);
+                return self.alias(anchor_id, &at);
             }
             _ => return Err(ComposeError::new(&at, "expected a value")),
         };
@@ -206,7 +210,7 @@ impl<'a> Reader<'a> {
         let mut list = Vec::new();
         loop {
             match self.more(at)? {
-                (Event::SequenceEnd, _) => return Ok(Value::List(list)),
+                (Event::SequenceEnd { .. }, _) => return Ok(Value::List(list)),
                 (event, span) => list.push(self.node(event, &span)?),
             }
         }
@@ -216,7 +220,7 @@ impl<'a> Reader<'a> {
         let (mut map, mut below) = (Map::new(), Vec::new());
         loop {
             let (key, span) = match self.more(at)? {
-                (Event::MappingEnd, _) => break,
+                (Event::MappingEnd { .. }, _) => break,
                 (event, span) => (self.node(event, &span)?, span),
             };
             let (event, value_span) = self.more(at)?;

@@ -354,7 +354,7 @@ impl VolumeEdit<'_> {
                 lacks_data: false,
             };
             self.bind(user, new);
-            self.stop_tasks_of(user, Some(node).filter(|_| !empty));
+            self.stop_tasks_of(user, (!empty).then_some(node));
         }
         self.note_current(node);
         if was_unknown {

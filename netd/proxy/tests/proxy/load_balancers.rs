@@ -37,9 +37,13 @@ async fn other_names_get_the_default_certificate() {
     it.route("http://a", &[]).await;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(new.cert.der().clone()).unwrap();
-    let config = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let config = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_root_certificates(roots)
+    .with_no_client_auth();
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
     // A client sends no name for an address.
     for name in ["127.0.0.1", "b.test"] {

@@ -23,9 +23,13 @@ async fn connect(it: &mut Fixture) -> SendRequest<Full<Bytes>> {
     it.route("https://*.a.test", &[echo("a").await]).await;
     let mut roots = rustls::RootCertStore::empty();
     roots.add(new.cert.der().clone()).unwrap();
-    let mut config = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::aws_lc_rs::default_provider().into(),
+    )
+    .with_safe_default_protocol_versions()
+    .unwrap()
+    .with_root_certificates(roots)
+    .with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     let stream = TcpStream::connect(it.https).await.unwrap();
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config))

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use netlink_sys::protocols::NETLINK_NETFILTER;
+use libc::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 use skep_proto::firewall::{FirewallProgram, InputFilter, PortSet};
 
@@ -52,7 +52,7 @@ pub(super) fn is_filter(chain: &Object) -> bool {
 /// # Errors
 /// Fails if the rules cannot be read.
 pub fn input_filter() -> io::Result<InputFilter> {
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
 

@@ -39,9 +39,13 @@ impl Client {
             .add(CertificateDer::from_pem_slice(root.as_bytes()).unwrap())
             .unwrap();
         let config = Arc::new(
-            ClientConfig::builder()
-                .with_root_certificates(roots)
-                .with_no_client_auth(),
+            ClientConfig::builder_with_provider(
+                rustls::crypto::aws_lc_rs::default_provider().into(),
+            )
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_root_certificates(roots)
+            .with_no_client_auth(),
         );
         let mut stream = None;
         cluster.until(&format!("{node} has a certificate for {host}"), || {

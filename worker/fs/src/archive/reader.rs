@@ -233,13 +233,8 @@ impl<R: Read> Reader<R> {
             pax::SparseMap::Listed { length, numbers } => (length, numbers),
             pax::SparseMap::InBody { length } => (length, self.map_in_body()?),
         };
-        let pieces = numbers
-            .chunks_exact(2)
-            .filter_map(|pair| match pair {
-                [offset, size] => Some((*offset, *size)),
-                _ => None,
-            })
-            .collect();
+        let (pairs, _) = numbers.as_chunks();
+        let pieces = pairs.iter().map(|&[offset, size]| (offset, size)).collect();
         checked(Sparse { length, pieces })
     }
 

@@ -308,7 +308,7 @@ pub fn unpack_main<A: AsRef<OsStr>>(arguments: &[A]) -> ExitCode {
 fn run_child<A: AsRef<OsStr>>(arguments: &[A]) -> bool {
     let response: ChildResult = unpack_child(arguments);
     let good = response.is_ok();
-    let written = postcard::to_stdvec(&response)
+    let written = postcard::to_vec(&response)
         .map_err(io::Error::other)
         .and_then(|bytes| io::stdout().lock().write_all(&bytes))
         .and_then(|()| io::stdout().lock().flush());

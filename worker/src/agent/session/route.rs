@@ -222,7 +222,7 @@ mod tests {
                 let order = search.order(&managers);
                 let manager = order.into_iter().find(|it| *it != leader).unwrap();
                 let relays = manager == relay && search.leader == Some(leader);
-                let leader = Some(leader).filter(|_| manager == relay || manager != lost);
+                let leader = (manager == relay || manager != lost).then_some(leader);
                 search.record(SessionOutcome::Refused { manager, leader }, &managers);
                 relays
             });

@@ -139,7 +139,7 @@ impl Encoder {
     fn syslog(&self, line: &Line<'_>, facility: u8, format: SyslogFormat) -> Vec<u8> {
         let (host, tag) = (&self.settings.subject.hostname, &self.settings.tag);
         let (priority, pid, text) = (facility * 8 + line.severity, std::process::id(), line.text);
-        let time = line.at.to_zoned(self.zone.clone());
+        let time = line.at.to_zoned_datetime(self.zone.clone());
         let time = time.strftime(match format {
             SyslogFormat::Local | SyslogFormat::Rfc3164 => "%b %e %H:%M:%S",
             SyslogFormat::Rfc5424 => "%Y-%m-%dT%H:%M:%S%:z",

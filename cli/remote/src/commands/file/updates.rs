@@ -36,7 +36,8 @@ pub(super) async fn follow(
             }
             Err(error) if !is_not_found(&error) && !wait.detach => {
                 let result = result_of_error(&error).of(name);
-                watch::report(name, &result, wait)?;
+                // The worst of all results gives the exit code.
+                let _ = watch::report(name, &result, wait)?;
                 results.push(result);
             }
             _ => {}

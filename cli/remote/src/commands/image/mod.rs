@@ -34,7 +34,7 @@ pub(crate) async fn run(client: &Client, command: ImageCommand) -> anyhow::Resul
     match command {
         ImageCommand::Build(args) => build::run(client, BuilderCommand::Build(args)).await,
         ImageCommand::Pull(args) => pull::run(client, args).await,
-        ImageCommand::Push(args) => push::run(client, args).await,
+        ImageCommand::Push(args) => push::run(client, args).await.map(|()| ExitCode::SUCCESS),
         ImageCommand::Inspect(args) => local::inspect(client, args).await,
         ImageCommand::History(args) => local::history(client, args).await,
         ImageCommand::Tag(args) => local::tag(client, args).await,

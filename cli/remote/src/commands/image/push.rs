@@ -1,7 +1,5 @@
 //! `skep image push`, in Docker's wording.
 
-use std::process::ExitCode;
-
 use skep_client::rpc;
 use skep_proto::image::familiar;
 use skep_proto::wire;
@@ -12,7 +10,7 @@ use crate::commands::client::Client;
 use crate::{login, output};
 
 /// Pushes an image of this node.
-pub(crate) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<()> {
     let message = wire::PushRequest {
         name: args.name.clone(),
         auth: login::of_image(&args.name)?
@@ -30,7 +28,7 @@ pub(crate) async fn run(client: &Client, args: PushArgs) -> anyhow::Result<ExitC
     let mut shown = LayerDisplay::new(args.quiet);
     while let Some(message) = updates.message().await? {
         if message.complete {
-            return Ok(ExitCode::SUCCESS);
+            return Ok(());
         }
         for layer in &message.layers {
             shown.layer(&layer.digest, (layer.sent, layer.size), &words(layer))?;

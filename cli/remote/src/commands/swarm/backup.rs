@@ -26,7 +26,7 @@ const CHUNK: usize = 256 << 10;
 const MODE: u32 = 0o600;
 
 /// Writes a backup to a temporary file, verifies it, and moves it into place.
-pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<()> {
     if args.output == Path::new("-") {
         if std::io::stdout().is_terminal() {
             bail!("refusing to write a backup to a terminal: use -o FILE, or redirect the output");
@@ -36,7 +36,7 @@ pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<E
         Backup::read(&mut Cursor::new(&bytes)).context("cannot verify the received backup")?;
         let written = out.write_all(&bytes).and_then(|()| out.flush());
         written.context("cannot write the backup")?;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(());
     }
     let place = &args.output;
     if place.symlink_metadata().is_ok() {
@@ -62,7 +62,7 @@ pub(crate) async fn save(client: &Client, args: &BackupArgs) -> anyhow::Result<E
         backup.networks,
         backup.tasks,
     ))?;
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 async fn receive(client: &Client, out: &mut (dyn Write + Send)) -> anyhow::Result<()> {

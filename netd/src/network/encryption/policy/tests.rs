@@ -24,7 +24,7 @@ struct Node {
 }
 
 fn policy(stage: EncryptionStage) -> EncryptionPolicy {
-    let changing = Some(NETWORK).filter(|_| stage.accepts_both());
+    let changing = stage.accepts_both().then_some(NETWORK);
     EncryptionPolicy {
         version: 7,
         stage,
