@@ -1,7 +1,6 @@
 //! Serves Prometheus metrics at /metrics on a separate address. It uses plain HTTP, so bind it to an address that only
 //! the monitoring system can reach.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -78,7 +77,7 @@ async fn accept(listener: TcpListener, node: Arc<Node>) {
 async fn handle_connection(stream: TcpStream, node: Arc<Node>) {
     let service = service_fn(move |request| {
         let node = node.clone();
-        async move { Ok::<_, Infallible>(answer(&request, &node).await) }
+        async move { Ok::<_, !>(answer(&request, &node).await) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())

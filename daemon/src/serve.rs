@@ -1,6 +1,5 @@
 //! Runs the node, and serves users on the daemon's Unix socket.
 
-use std::convert::Infallible;
 use std::fs;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -228,10 +227,10 @@ impl<N: NamedService> NamedService for ManagerProxy<N> {
 
 impl<N> Service<Request<Body>> for ManagerProxy<N> {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+    type Error = !;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
 
-    fn poll_ready(&mut self, _: &mut PollContext<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut PollContext<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

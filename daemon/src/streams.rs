@@ -1,6 +1,5 @@
 //! The log, exec and container services on the daemon's socket. Those of the cluster are available while the node is in one.
 
-use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context as PollContext, Poll};
@@ -194,7 +193,7 @@ pub struct LocalService<S> {
 #[derive(Clone)]
 pub struct RelayService(pub Streams);
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
 
 fn refuse(reason: &'static str) -> ResponseFuture {
     Box::pin(async move { Ok(Status::failed_precondition(reason).into_http()) })
@@ -224,10 +223,10 @@ impl NamedService for RelayService {
 
 impl Service<Request<Body>> for RelayService {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
-    fn poll_ready(&mut self, _: &mut PollContext<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut PollContext<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 

@@ -58,7 +58,7 @@ pub fn literal(text: &str) -> impl Iterator<Item = Statement<'_, &str>> {
     lines
         .filter(|(_, text)| !ends_statement(text))
         .map(|(line, text)| {
-            let text = text.strip_suffix('\r').unwrap_or(text).trim_start();
+            let text = text.trim_suffix('\r').trim_start();
             let pair = text.split_once('=');
             Statement {
                 line,

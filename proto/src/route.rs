@@ -127,7 +127,7 @@ impl Route {
 
     /// Its path without a final `*`.
     pub fn prefix(&self) -> &str {
-        self.path.strip_suffix('*').unwrap_or(&self.path)
+        self.path.trim_suffix('*')
     }
 
     /// Whether the path of a request is below its prefix.
@@ -304,7 +304,7 @@ fn issuer(host: &str, options: [Option<&str>; 3]) -> Result<Issuer, &'static str
 }
 
 fn host(text: &str) -> Result<String, String> {
-    let host = text.strip_suffix('.').unwrap_or(text).to_ascii_lowercase();
+    let host = text.trim_suffix('.').to_ascii_lowercase();
     let is_label = |it: &str| {
         (1..=63).contains(&it.len())
             && it.trim_matches('-') == it
@@ -312,7 +312,7 @@ fn host(text: &str) -> Result<String, String> {
                 .bytes()
                 .all(|it| it.is_ascii_alphanumeric() || it == b'-')
     };
-    let name = host.strip_prefix("*.").unwrap_or(&host);
+    let name = host.trim_prefix("*.");
     if host.len() <= 253 && name.split('.').all(is_label) && name.parse::<IpAddr>().is_err() {
         return Ok(host);
     }
@@ -322,8 +322,8 @@ fn host(text: &str) -> Result<String, String> {
 }
 
 fn path(text: &str) -> Result<String, String> {
-    let prefix = text.strip_suffix('*').unwrap_or(text);
-    let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
+    let prefix = text.trim_suffix('*');
+    let prefix = prefix.trim_suffix('/');
     let is_segment = |it: &str| {
         !["", ".", ".."].contains(&it)
             && it

@@ -14,7 +14,7 @@ pub fn decode_lossy(bytes: &[u8]) -> (String, bool) {
 
 /// Drops a leading byte-order mark.
 pub fn without_bom(text: &str) -> &str {
-    text.strip_prefix('\u{feff}').unwrap_or(text)
+    text.trim_prefix('\u{feff}')
 }
 
 #[cfg(test)]

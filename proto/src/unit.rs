@@ -177,7 +177,7 @@ pub fn signal(text: &str) -> Result<i32, String> {
         };
     }
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let name = upper.trim_prefix("SIG");
     let name = match name {
         "IOT" => "ABRT",
         "CLD" => "CHLD",

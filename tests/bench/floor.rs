@@ -13,7 +13,6 @@ mod netlink;
 mod network;
 mod nftables;
 
-use std::convert::Infallible;
 use std::ffi::CStr;
 use std::fs;
 use std::io::{Read, Write};
@@ -241,7 +240,7 @@ impl Work {
     }
 
     /// The child's part, up to exec.
-    fn begin(&self, files: &[fs::File], bridges: &OwnedFd) -> anyhow::Result<Infallible> {
+    fn begin(&self, files: &[fs::File], bridges: &OwnedFd) -> anyhow::Result<!> {
         for file in files {
             nix::unistd::write(file, b"0")?;
         }

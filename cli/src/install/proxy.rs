@@ -18,10 +18,7 @@ pub(super) fn drop_in() -> Option<String> {
 fn parse(file: &str) -> Vec<(String, String)> {
     let assignments = file.lines().filter_map(|line| {
         let line = line.trim();
-        let (name, value) = line
-            .strip_prefix("export ")
-            .unwrap_or(line)
-            .split_once('=')?;
+        let (name, value) = line.trim_prefix("export ").split_once('=')?;
         Some((name.to_owned(), value.trim_matches(['"', '\'']).to_owned()))
     });
     assignments.collect()

@@ -46,7 +46,6 @@ mod time;
 mod upload;
 mod volumes;
 
-use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -146,7 +145,7 @@ impl EngineApi {
                     if response.status() == http::StatusCode::FORBIDDEN {
                         host.refused(&identity, line).await;
                     }
-                    Ok::<_, Infallible>(response)
+                    Ok::<_, !>(response)
                 }
             });
             let stream = TokioIo::new(connection::escape_first(stream).await?);

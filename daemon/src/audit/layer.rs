@@ -2,7 +2,6 @@
 //!
 //! An error's text is not recorded, because it may quote a value from the request.
 
-use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -71,10 +70,10 @@ where
     B::Error: Into<StdError>,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+    type Error = !;
+    type Future = BoxFuture<'static, Result<Response<Body>, !>>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
         Poll::Ready(Ok(()))
     }
 
@@ -131,7 +130,7 @@ impl Source {
 }
 
 impl Audited {
-    async fn record(mut self, request: Request<Body>) -> Result<Response<Body>, Infallible> {
+    async fn record(mut self, request: Request<Body>) -> Result<Response<Body>, !> {
         let uri = request.uri().clone();
         let names = self.streams.names();
         let source = Source::of(&request);

@@ -1,6 +1,5 @@
 //! Image load and import: stores images on this node and publishes their names to the cluster.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -128,7 +127,7 @@ impl Node {
         let lease = move |store: &Store| {
             let leased = store.with_lease();
             leased.add_to_lease(digest);
-            Ok::<_, Infallible>(leased)
+            Ok::<_, !>(leased)
         };
         self.on_store(lease).await
     }
@@ -226,7 +225,7 @@ impl Node {
     /// Publishes the names that users gave on this node before it created or joined its cluster. Those of a node that joins
     /// count as a worker's, so that they change nothing about the images that the cluster uses already.
     pub(crate) async fn publish_local_names(&self, is_founder: bool) {
-        let found = self.on_store(|store| Ok::<_, Infallible>(store.local_names()));
+        let found = self.on_store(|store| Ok::<_, !>(store.local_names()));
         let (found, deadline) = (
             found.await.unwrap_or_default(),
             Instant::now() + PUBLISH_TIMEOUT,

@@ -457,7 +457,7 @@ fn is_id_of(reference: &str, digest: &Digest) -> bool {
     let bare = reference
         .rsplit_once('@')
         .map_or(reference, |(_, digest)| digest);
-    let hex = bare.strip_prefix("sha256:").unwrap_or(bare);
+    let hex = bare.trim_prefix("sha256:");
     hex.len() >= 4 && digest.hex().starts_with(hex)
 }
 

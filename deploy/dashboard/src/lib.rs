@@ -9,7 +9,6 @@ mod queries;
 mod settings;
 mod views;
 
-use std::convert::Infallible;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -90,7 +89,7 @@ impl Dashboard {
     }
 
     /// Serves until the future is dropped.
-    pub fn serve(self) -> BoxFuture<'static, Infallible> {
+    pub fn serve(self) -> BoxFuture<'static, !> {
         Box::pin(async move {
             let (mut tasks, site) = (JoinSet::new(), Arc::clone(&self.site));
             tasks.spawn(async move { site.events.follow(&site.client).await });
@@ -103,7 +102,7 @@ impl Dashboard {
                 let site = Arc::clone(&self.site);
                 let service = hyper::service::service_fn(move |request: Request<_>| {
                     let (site, request) = (Arc::clone(&site), request.map(drop));
-                    async move { Ok::<_, Infallible>(site.respond(request).await) }
+                    async move { Ok::<_, !>(site.respond(request).await) }
                 });
                 let mut server = http1::Builder::new();
                 server

@@ -261,7 +261,7 @@ impl Lab {
     pub fn file(&self, node: &str, path: &Path) -> Result<PathBuf, LabError> {
         let record = self.place.read()?;
         let pid = running::alive(&self.place, record.machine(node)?)?.pid;
-        let inside = path.strip_prefix("/").unwrap_or(path);
+        let inside = path.trim_prefix("/");
         Ok(PathBuf::from(format!("/proc/{pid}/root")).join(inside))
     }
 }

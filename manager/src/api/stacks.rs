@@ -254,7 +254,7 @@ fn built_services(state: &State, stack: &str) -> Vec<String> {
     let built = state.stack_services(stack).filter(|service| {
         let spec = &service.spec;
         let image = &spec.task.container.image.name;
-        let key = spec.name.strip_prefix(&prefix).unwrap_or(&spec.name);
+        let key = spec.name.trim_prefix(&prefix);
         let has_default_name = *image == familiar(&spec.name.to_lowercase());
         digest(image)
             .is_some_and(|own| has_default_name || digest(&built_name(stack, key)) == Some(own))

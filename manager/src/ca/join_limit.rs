@@ -5,7 +5,6 @@
 //! with a node certificate bypass the limit.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::convert::Infallible;
 use std::future::Future;
 use std::net::{IpAddr, Ipv4Addr};
 use std::pin::Pin;
@@ -55,7 +54,7 @@ impl<S> JoinLimiter<S> {
 }
 
 /// A waiting request's source address, and a channel that closes when it stops waiting.
-type Waiter = (IpAddr, oneshot::Sender<Infallible>);
+type Waiter = (IpAddr, oneshot::Sender<!>);
 
 /// The requests that have no permit yet, oldest first.
 #[derive(Clone, Default)]
@@ -66,7 +65,7 @@ impl WaitQueue {
     ///
     /// If the queue is full, the oldest request of the address with the most requests is evicted, so a flood displaces
     /// only itself.
-    fn enter(&self, from: IpAddr) -> oneshot::Receiver<Infallible> {
+    fn enter(&self, from: IpAddr) -> oneshot::Receiver<!> {
         let from = limit_key(from);
         let mut all = self.0.lock();
         all.retain(|(_, held)| !held.is_closed());
@@ -108,17 +107,14 @@ impl<S: NamedService> NamedService for JoinLimiter<S> {
 
 impl<S> Service<Request<Body>> for JoinLimiter<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    S: Service<Request<Body>, Response = Response<Body>, Error = !> + Clone + Send + 'static,
     S::Future: Send,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+    type Error = !;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(context)
     }
 
@@ -173,10 +169,10 @@ mod tests {
 
     impl Service<Request<Body>> for NeverResponds {
         type Response = Response<Body>;
-        type Error = Infallible;
-        type Future = std::future::Pending<Result<Response<Body>, Infallible>>;
+        type Error = !;
+        type Future = std::future::Pending<Result<Response<Body>, !>>;
 
-        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), !>> {
             Poll::Ready(Ok(()))
         }
 
@@ -192,7 +188,7 @@ mod tests {
 
     /// Begins to say something, and never ends.
     fn stalled() -> Request<Body> {
-        let silence = stream::pending::<Result<Frame<bytes::Bytes>, Infallible>>();
+        let silence = stream::pending::<Result<Frame<bytes::Bytes>, !>>();
         saying(Body::new(StreamBody::new(silence)), None)
     }
 
@@ -251,7 +247,7 @@ mod tests {
         let mut alone = waiting.enter(alone);
         let mut crowd: Vec<_> = (1..MAX_WAITING).map(|_| waiting.enter(crowd)).collect();
         let mut last = waiting.enter(last);
-        let waits = |place: &mut oneshot::Receiver<Infallible>| {
+        let waits = |place: &mut oneshot::Receiver<!>| {
             place.try_recv() == Err(oneshot::error::TryRecvError::Empty)
         };
         assert!(waits(&mut alone) && waits(&mut last));

@@ -3,7 +3,6 @@
 //! The follower authenticates the node and names it and its address in headers. The leader accepts those only from a
 //! manager, and then handles the call as if the node had connected itself.
 
-use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::task::{Context, Poll};
@@ -28,7 +27,7 @@ const DISPATCH: &str = "skep.v1.Dispatch";
 /// The name of a relayed call. Under the usual one, the leader would take a call for the follower's own.
 const RELAYED: &str = "skep.v1.RelayedDispatch";
 
-type Reply = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+type Reply = BoxFuture<'static, Result<Response<Body>, !>>;
 
 /// The follower's side: wraps the dispatcher, inside the check that the caller is a node.
 #[derive(Clone)]
@@ -44,14 +43,14 @@ impl<S> NamedService for RelayToLeader<S> {
 
 impl<S> Service<Request<Body>> for RelayToLeader<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = !>,
     S::Future: Send + 'static,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Reply;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.inner.poll_ready(context)
     }
 
@@ -110,14 +109,14 @@ impl<S> NamedService for Relayed<S> {
 
 impl<S> Service<Request<Body>> for Relayed<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    S: Service<Request<Body>, Response = Response<Body>, Error = !>,
     S::Future: Send + 'static,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = Reply;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         self.0.poll_ready(context)
     }
 

@@ -417,7 +417,7 @@ mod tests {
         commit_in_parts(&changes, |entry| {
             let fits = entry.changes.len() <= 3 && !entry.changes.contains(&change(5));
             committed.extend(entry.changes.into_iter().filter(|_| fits));
-            std::future::ready(fits.then_some(()).ok_or(ProposeError::TooLarge(usize::MAX)))
+            std::future::ready(fits.ok_or(ProposeError::TooLarge(usize::MAX)))
         })
         .await;
         changes.remove(4);

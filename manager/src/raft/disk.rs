@@ -70,13 +70,13 @@ impl RealDisk {
         while !at.exists() {
             missing.push(at);
             match at.parent() {
-                Some(parent) if !parent.as_os_str().is_empty() => at = parent,
+                Some(parent) if !parent.is_empty() => at = parent,
                 _ => break,
             }
         }
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         for made in missing {
-            if let Some(parent) = made.parent().filter(|p| !p.as_os_str().is_empty()) {
+            if let Some(parent) = made.parent().filter(|p| !p.is_empty()) {
                 File::open(parent)?.sync_all()?;
             }
         }

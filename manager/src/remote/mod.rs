@@ -19,7 +19,6 @@ mod tls;
 #[cfg(test)]
 mod tests;
 
-use std::convert::Infallible;
 use std::future::Future;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -90,23 +89,20 @@ impl<N: NamedService, A, U> NamedService for RemoteAuth<N, A, U> {
     const NAME: &'static str = N::NAME;
 }
 
-type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, !>> + Send>>;
 
 impl<N, A, U> Service<Request<Body>> for RemoteAuth<N, A, U>
 where
-    A: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+    A: Service<Request<Body>, Response = Response<Body>, Error = !>,
     A::Future: Send + 'static,
-    U: Service<Request<Body>, Response = Response<Body>, Error = Infallible>
-        + Clone
-        + Send
-        + 'static,
+    U: Service<Request<Body>, Response = Response<Body>, Error = !> + Clone + Send + 'static,
     U::Future: Send,
 {
     type Response = Response<Body>;
-    type Error = Infallible;
+    type Error = !;
     type Future = ResponseFuture;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), !>> {
         match self.nodes.poll_ready(context) {
             Poll::Ready(Ok(())) => self.users.poll_ready(context),
             other => other,

@@ -151,11 +151,7 @@ fn joined(target: &str, rest: &str) -> String {
     // The slash keeps the path from becoming a part of the host.
     let mut location = match path {
         "" => base.to_owned(),
-        path => format!(
-            "{}/{}",
-            base.trim_end_matches('/'),
-            path.strip_prefix('/').unwrap_or(path)
-        ),
+        path => format!("{}/{}", base.trim_end_matches('/'), path.trim_prefix('/')),
     };
     let queries = [own_query, query]
         .into_iter()

@@ -1,6 +1,5 @@
 //! Accepts the connections of clients, and limits their number and their idle time.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::IpAddr;
 use std::pin::{Pin, pin};
@@ -160,7 +159,7 @@ async fn serve(
         body_length.set(&request);
         let client = shared.clone();
         // Boxed, because hyper would copy this large future several times.
-        Box::pin(async move { Ok::<_, Infallible>(client.handle(request).await) })
+        Box::pin(async move { Ok::<_, !>(client.handle(request).await) })
     });
     if is_h2 {
         let mut connection = http2::Builder::new(TokioExecutor::new())

@@ -251,8 +251,7 @@ impl NetworkRecords {
 
     fn reserves(&self, name: &str) -> bool {
         let name = self.without_network(name).unwrap_or(name);
-        self.reserved
-            .contains(name.strip_prefix("tasks.").unwrap_or(name))
+        self.reserved.contains(name.trim_prefix("tasks."))
     }
 
     fn without_network<'a>(&self, name: &'a str) -> Option<&'a str> {

@@ -155,9 +155,7 @@ impl<K: Kernel> Netd<K> {
     pub async fn listen_for_probes(&self, me: NodeId, plan: &ProbePlan) -> Result<(), NetError> {
         let mut probe = self.probe.lock().await;
         if let Some(probe) = &*probe {
-            return (probe.run == plan.run)
-                .then_some(())
-                .ok_or(NetError::ProbeBusy);
+            return (probe.run == plan.run).ok_or(NetError::ProbeBusy);
         }
         let own = plan.nodes.iter().find(|node| node.id == me);
         let opened = self

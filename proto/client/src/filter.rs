@@ -122,8 +122,8 @@ fn has_label(labels: &Labels, label: &str) -> bool {
 
 /// Returns whether `name` contains `pattern`, which may be anchored with `^` and `$`.
 fn has_part(name: &str, pattern: &str) -> bool {
-    let part = pattern.strip_prefix('^').unwrap_or(pattern);
-    let part = part.strip_suffix('$').unwrap_or(part);
+    let part = pattern.trim_prefix('^');
+    let part = part.trim_suffix('$');
     // Docker's container names start with a slash.
     let part = part.trim_start_matches('/');
 

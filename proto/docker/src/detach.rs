@@ -9,7 +9,7 @@ pub const DEFAULT: &str = "ctrl-p,ctrl-q";
 /// Fails if a key is invalid.
 pub fn keys(text: &str) -> Result<Vec<u8>, String> {
     let key = |word: &str| -> Option<u8> {
-        let mut bytes = word.strip_prefix("ctrl-").unwrap_or(word).bytes();
+        let mut bytes = word.trim_prefix("ctrl-").bytes();
         let (byte, rest) = (bytes.next()?, bytes.next());
         match (word.starts_with("ctrl-"), byte, rest) {
             (false, b'!'..=b'~', None) => Some(byte),

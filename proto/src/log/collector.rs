@@ -258,7 +258,7 @@ fn fluentd(options: &mut Options<'_>) -> Result<Collector, String> {
 
 /// Parses `NAME[:PORT]`. As in Go, no name means this machine.
 fn host(text: &str, default_port: Option<u16>) -> Option<String> {
-    let text = text.strip_suffix('/').unwrap_or(text);
+    let text = text.trim_suffix('/');
     let (name, port) = match text.rsplit_once(':').filter(|_| !text.ends_with(']')) {
         Some((name, port)) => (name, port.parse().ok().filter(|port| *port > 0)?),
         None => (text, default_port?),

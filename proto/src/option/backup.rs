@@ -146,7 +146,7 @@ fn check_command(command: &str) -> Result<(), String> {
 }
 
 fn parse_percent(text: &str) -> Option<u32> {
-    let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    let percent = text.trim_suffix('%').parse().ok();
     percent.filter(|percent| *percent <= 100)
 }
 

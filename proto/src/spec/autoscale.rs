@@ -29,7 +29,7 @@ impl Autoscale {
     /// # Errors
     /// Fails unless it is a whole number.
     pub fn percent(text: &str) -> Result<u32, String> {
-        let number = text.strip_suffix('%').unwrap_or(text).parse();
+        let number = text.trim_suffix('%').parse();
         number.map_err(|_| format!("\"{text}\" is not a whole percentage such as 70"))
     }
 

@@ -7,7 +7,7 @@ pub(super) fn read(text: &str) -> Option<Value> {
     let plain: String = text.chars().filter(|c| *c != '_').collect();
     let (negative, digits) = match plain.strip_prefix('-') {
         Some(digits) => (true, digits),
-        None => (false, plain.strip_prefix('+').unwrap_or(&plain)),
+        None => (false, plain.trim_prefix('+')),
     };
     let lower = digits.to_ascii_lowercase();
     let based = [("0x", 16), ("0o", 8), ("0b", 2)];

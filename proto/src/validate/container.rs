@@ -87,7 +87,7 @@ const MAX_HOSTNAME: usize = 64;
 /// Returns the canonical name of a capability, in upper case and without `CAP_`. `ALL` is accepted too.
 pub fn capability(text: &str) -> Option<&'static str> {
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
+    let name = upper.trim_prefix("CAP_");
     CAPABILITIES
         .iter()
         .chain(&["ALL"])

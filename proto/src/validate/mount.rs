@@ -45,11 +45,7 @@ pub fn add_tmpfs_option(options: &mut Vec<String>, word: &str) -> Result<(), Str
     let (key, value) = word.split_once('=').unwrap_or((word, ""));
     let valid = match key {
         "uid" | "gid" => number(value),
-        "nr_inodes" | "nr_blocks" => number(
-            value
-                .strip_suffix(['k', 'm', 'g', 'K', 'M', 'G'])
-                .unwrap_or(value),
-        ),
+        "nr_inodes" | "nr_blocks" => number(value.trim_suffix(['k', 'm', 'g', 'K', 'M', 'G'])),
         "size" => value.strip_suffix('%').is_some_and(number),
         "mpol" | "huge" => {
             let fits = |it: char| it.is_ascii_alphanumeric() || "_-:=".contains(it);

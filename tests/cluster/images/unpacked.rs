@@ -50,7 +50,7 @@ fn tree(root: &Path) -> BTreeMap<PathBuf, String> {
         let facts = format!("{facts:?} {:?} {content}", attributes(&path));
         let times = format!(" at {}.{:09}", about.mtime(), about.mtime_nsec());
         // The root directory is the container's own.
-        let own = below.as_os_str().is_empty();
+        let own = below.is_empty();
         let times = if own { "" } else { &times };
         found.insert(below, format!("{facts}{times}"));
     }

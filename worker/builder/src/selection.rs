@@ -20,7 +20,7 @@ pub struct Selection {
 impl Selection {
     /// Returns whether a file below the directory `root` is copied.
     pub fn takes(&self, root: &Path, file: &Found) -> bool {
-        let path = file.path.strip_prefix(root).unwrap_or(&file.path);
+        let path = file.path.trim_prefix(root);
         let path = path.to_string_lossy();
         // The caller reports a directory that cannot be read.
         let has_taken = || {

@@ -111,7 +111,7 @@ impl Found {
     /// Returns a file of this directory, without following a link.
     pub fn child(&self, name: &OsStr) -> io::Result<Option<Self>> {
         let path = self.path.join(name);
-        let relative = path.strip_prefix("/").unwrap_or(&path);
+        let relative = path.trim_prefix("/");
         for layer in &self.layers {
             let source = layer.join(relative);
             let about = match fs::symlink_metadata(&source) {
@@ -134,7 +134,7 @@ impl Found {
 
     /// Returns the files of this directory, by name.
     pub fn children(&self) -> io::Result<Vec<Self>> {
-        let relative = self.path.strip_prefix("/").unwrap_or(&self.path);
+        let relative = self.path.trim_prefix("/");
         let mut names = BTreeSet::new();
         for layer in &self.layers {
             for entry in fs::read_dir(layer.join(relative))? {

@@ -20,7 +20,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// As for [`replace`].
 pub fn replace_through(temporary: &Path, path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
     write(temporary, path, bytes, mode, File::sync_all)?;
-    let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let directory = path.parent().filter(|it| !it.is_empty());
     sync_directory(directory.unwrap_or(Path::new(".")))
 }
 

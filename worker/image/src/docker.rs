@@ -111,6 +111,6 @@ fn names(item: &Item) -> Vec<String> {
 /// Returns the digest in a configuration's file name: `HEX.json` or `blobs/sha256/HEX`.
 fn digest_in(path: &str) -> Option<Digest> {
     let name = path.rsplit('/').next()?;
-    let hex = name.strip_suffix(".json").unwrap_or(name);
+    let hex = name.trim_suffix(".json");
     format!("sha256:{hex}").parse().ok()
 }

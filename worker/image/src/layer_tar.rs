@@ -304,5 +304,5 @@ impl<'a> LayerTar<'a> {
 }
 
 fn relative(path: &Path) -> &Path {
-    path.strip_prefix("/").unwrap_or(path)
+    path.trim_prefix("/")
 }

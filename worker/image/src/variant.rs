@@ -3,7 +3,7 @@
 /// Returns the feature level that a variant needs, for comparing variants of one architecture; `None` if it is unknown.
 /// The baseline of every architecture is 0.
 pub(super) fn level(architecture: &str, variant: &str) -> Option<u32> {
-    match (architecture, variant.strip_prefix('v').unwrap_or(variant)) {
+    match (architecture, variant.trim_prefix('v')) {
         (_, "") | ("amd64", "1") | ("arm64", "8" | "8.0") => Some(0),
         ("amd64", "2") => Some(1),
         ("amd64", "3") => Some(2),

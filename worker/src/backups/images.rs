@@ -136,7 +136,5 @@ pub(super) async fn load(
     repository
         .read_stream(&snapshot.id, IMAGE_FILE, consumer, false)
         .await?;
-    is_here()
-        .then_some(())
-        .ok_or_else(|| BackupError::Refused("its snapshot holds another image".to_owned()))
+    is_here().ok_or_else(|| BackupError::Refused("its snapshot holds another image".to_owned()))
 }

@@ -282,11 +282,7 @@ async fn open_fifo(path: &Path) -> Result<pipe::Sender, BackupError> {
 }
 
 /// Sends the plan, and then a sign of life every second.
-async fn feed(
-    mut stdin: ChildStdin,
-    input: Vec<u8>,
-    is_whole: &Notify,
-) -> std::convert::Infallible {
+async fn feed(mut stdin: ChildStdin, input: Vec<u8>, is_whole: &Notify) -> ! {
     // A sandbox that has exited says why.
     let _ = stdin.write_all(&input).await;
     drop(input);

@@ -229,7 +229,7 @@ fn enter_root(plan: &Plan) -> io::Result<()> {
 }
 
 fn attach(bind: &Bind, root: &Path) -> io::Result<()> {
-    let target = root.join(bind.target.strip_prefix("/").unwrap_or(&bind.target));
+    let target = root.join(bind.target.trim_prefix("/"));
     if bind.source.is_dir() {
         fs::create_dir_all(&target)?;
     } else {

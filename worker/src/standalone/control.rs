@@ -118,7 +118,7 @@ impl StandaloneRunner {
         let is_stopped = || Error::Conflict("the container is not running".to_owned());
         if signal == libc::SIGKILL {
             let stopped = self.halt(entry, KILL).await?;
-            return stopped.then_some(()).ok_or_else(is_stopped);
+            return stopped.ok_or_else(is_stopped);
         }
         let _turn = entry.turn().await;
         let run = entry.run().ok_or_else(is_stopped)?;

@@ -29,7 +29,7 @@ impl Volumes {
 
 fn redirect(source: &Path, root: &Path, exists: fn(&Path) -> bool) -> Option<PathBuf> {
     let rest = source.strip_prefix(DOCKER_VOLUMES).ok()?;
-    if rest.as_os_str().is_empty() {
+    if rest.is_empty() {
         return Some(root.to_owned());
     }
     // A service may still keep its data in a volume that Docker left behind.

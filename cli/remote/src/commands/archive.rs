@@ -117,7 +117,7 @@ struct PendingFile {
 }
 
 fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let parent = path.parent().filter(|it| !it.is_empty());
     parent.unwrap_or(Path::new("."))
 }
 

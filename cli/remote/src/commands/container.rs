@@ -110,7 +110,7 @@ impl Row {
 fn status(entry: &wire::ContainerEntry) -> String {
     let up = |what: &str| {
         let since = ago(&time(entry.started_ms));
-        let since = since.strip_suffix(" ago").unwrap_or(&since);
+        let since = since.trim_suffix(" ago");
         ["Up", since, what]
             .into_iter()
             .filter(|word| !word.is_empty())

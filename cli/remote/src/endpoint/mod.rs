@@ -154,7 +154,7 @@ pub(crate) fn addresses(text: &str) -> anyhow::Result<Vec<String>> {
     list.split(',')
         .map(|part| {
             let part = part.trim();
-            let bare = part.strip_prefix("tcp://").unwrap_or(part);
+            let bare = part.trim_prefix("tcp://");
             address(bare).ok_or_else(|| wrong(part))
         })
         .collect()

@@ -60,7 +60,7 @@ impl FromStr for Destination {
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
         let invalid = || format!("{text:?} is not an SSH destination; expected [USER@]HOST[:PORT]");
-        let rest = text.strip_prefix(SCHEME).unwrap_or(text);
+        let rest = text.trim_prefix(SCHEME);
         let (user, rest) = rest
             .rsplit_once('@')
             .map_or((None, rest), |(user, rest)| (Some(user), rest));

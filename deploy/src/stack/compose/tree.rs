@@ -206,11 +206,7 @@ impl Node {
 
 /// Parses an integer as Docker's YAML parser does: `0x1f`, `0o17`, `017`, `0b11`, `1_000`, `2.0`.
 pub fn yaml_integer(text: &str) -> Option<i128> {
-    let text = text
-        .strip_suffix(".0")
-        .unwrap_or(text)
-        .replace('_', "")
-        .to_ascii_lowercase();
+    let text = text.trim_suffix(".0").replace('_', "").to_ascii_lowercase();
     let radixes = [("0x", 16), ("0o", 8), ("0b", 2), ("0", 8)];
     let prefixed = radixes
         .iter()

@@ -258,6 +258,6 @@ fn warn(warnings: &mut Vec<String>, text: String) {
 fn requires(line: &str) -> bool {
     line.split("${").skip(1).any(|text| {
         let rest = text.trim_start_matches(|c: char| c.is_ascii_alphanumeric() || c == '_');
-        rest.len() < text.len() && rest.strip_prefix(':').unwrap_or(rest).starts_with('?')
+        rest.len() < text.len() && rest.trim_prefix(':').starts_with('?')
     })
 }

@@ -297,7 +297,7 @@ fn privileges(fields: &Fields<'_>) -> Result<Privileges, ComposeError> {
 /// Normalizes a capability to upper case without `CAP_`.
 fn capability(text: &str) -> Result<String, String> {
     let upper = text.to_ascii_uppercase();
-    let name = upper.strip_prefix("CAP_").unwrap_or(&upper);
+    let name = upper.trim_prefix("CAP_");
     let good = |c: char| c.is_ascii_uppercase() || c == '_';
     if name.is_empty() || !name.chars().all(good) {
         return Err(format!("\"{text}\" is not a capability such as NET_ADMIN"));

@@ -183,7 +183,7 @@ impl<'a> Fields<'a> {
     pub fn mode(&self, key: &str) -> Result<Option<u32>, ComposeError> {
         self.read(key, |text| {
             let in_range = |bits: &u32| *bits <= 0o7777;
-            let octal = u32::from_str_radix(text.strip_prefix("0o").unwrap_or(text), 8)
+            let octal = u32::from_str_radix(text.trim_prefix("0o"), 8)
                 .ok()
                 .filter(in_range);
             let bits = match self.is_plain(key) {

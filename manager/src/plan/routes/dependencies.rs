@@ -98,7 +98,7 @@ fn key(address: &ForwardAuth) -> String {
     if address.is_site {
         return format!("https://{name}{}", address.target.path());
     }
-    name.strip_prefix("tasks.").unwrap_or(&name).to_owned()
+    name.trim_prefix("tasks.").to_owned()
 }
 
 fn stack(spec: &ServiceSpec) -> Option<&String> {

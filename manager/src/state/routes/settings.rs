@@ -350,9 +350,7 @@ fn pairs(text: &str) -> Result<BTreeMap<String, String>, String> {
 fn middlewares(text: &str) -> Result<BTreeMap<String, String>, String> {
     let mut labels = BTreeMap::new();
     for (label, value) in pairs(text)? {
-        let label = label
-            .strip_prefix("traefik.http.middlewares.")
-            .unwrap_or(&label);
+        let label = label.trim_prefix("traefik.http.middlewares.");
         if !label.contains('.') || label.contains('@') {
             return Err(format!(
                 "expected NAME.TYPE.OPTION=VALUE with a name without @file, not {label:?}"

@@ -3,7 +3,6 @@
 //! A valid connection must read as if its client had encoded the queries. Of a damaged one, every request that hyper
 //! accepts by itself must arrive unchanged.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -206,7 +205,7 @@ async fn read(bytes: &[u8], is_h2: bool, size: Option<usize>) -> Vec<String> {
             if let Ok(body) = body.collect().await {
                 seen.lock().push(format!("{head:?} {:?}", body.to_bytes()));
             }
-            Ok::<_, Infallible>(Response::new(String::new()))
+            Ok::<_, !>(Response::new(String::new()))
         }
     });
     let serve = async {

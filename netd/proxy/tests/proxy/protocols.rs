@@ -1,6 +1,5 @@
 //! TLS, HTTP/2, upgrades and streamed bodies.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -71,7 +70,7 @@ async fn grpc_keeps_its_trailers() {
         assert_eq!(request.headers()["te"], "trailers");
         assert_eq!(request.uri(), "http://b.a.test/Echo/Say");
         let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 5.into())]);
-        Ok::<_, Infallible>(Response::new(
+        Ok::<_, !>(Response::new(
             request
                 .into_body()
                 .with_trailers(async { Some(Ok(trailers)) }),

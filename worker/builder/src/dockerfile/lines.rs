@@ -93,7 +93,7 @@ fn markers(text: &str) -> Vec<Marker> {
     let marker = |(index, word): (usize, &String)| {
         let rest = word.trim_start_matches(|c: char| c.is_ascii_digit());
         let rest = rest.strip_prefix("<<").filter(|it| !it.contains('<'))?;
-        let attached = rest.strip_prefix('-').unwrap_or(rest);
+        let attached = rest.trim_prefix('-');
         let delimiter = match attached {
             "" => words.get(index + 1)?,
             attached => attached,

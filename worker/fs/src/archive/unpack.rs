@@ -75,7 +75,7 @@ impl Root {
         };
         while let Some(mut entry) = unpacker.archive.next_entry().map_err(unreadable)? {
             let path = relative(&entry.path)?;
-            if path.as_os_str().is_empty() {
+            if path.is_empty() {
                 continue;
             }
             let added = unpacker.restrict(&mut entry);

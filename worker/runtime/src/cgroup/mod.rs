@@ -92,7 +92,7 @@ impl Cgroups {
     /// # Errors
     /// Fails if the parent cannot be created.
     pub fn with(hierarchies: Hierarchies, parent: &Path) -> Result<Self, CgroupError> {
-        let parent = parent.strip_prefix("/").unwrap_or(parent).to_owned();
+        let parent = parent.trim_prefix("/").to_owned();
         let groups = Self {
             hierarchies,
             parent,

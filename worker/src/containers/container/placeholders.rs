@@ -102,7 +102,7 @@ impl Placeholders {
             Attachment::Tmpfs { read_only, .. } => return !read_only,
         };
         let below = Path::new(bind.below.as_deref().unwrap_or_default());
-        let path = below.join(at.strip_prefix(&outer.at).unwrap_or(at));
+        let path = below.join(at.trim_prefix(&outer.at));
         let Ok(directory) = open_parent(&bind.source, &path) else {
             return !bind.read_only;
         };

@@ -145,7 +145,7 @@ fn is_replaced(container: &Container, files: &Path, current: &Path) -> bool {
         .mounts()
         .iter()
         .filter_map(|it| it.source.as_deref());
-    let below = current.strip_prefix(files).unwrap_or(current);
+    let below = current.trim_prefix(files);
     let own = format!("/{}", below.display());
     let Some(original) = sources.find(|source| source.to_string_lossy().ends_with(&own)) else {
         return false;

@@ -128,7 +128,7 @@ impl Encoder {
         };
         *unfinished = piece.filter(|_| !last);
         Line {
-            text: text.strip_suffix('\n').unwrap_or(text),
+            text: text.trim_suffix('\n'),
             at: Timestamp::try_from(record.at).unwrap_or_default(),
             source,
             severity,
@@ -232,12 +232,9 @@ impl Encoder {
                     .to_string(),
             ),
         ]);
-        let extra = attributes.iter().map(|(name, value)| {
-            (
-                format!("_{}", name.strip_prefix('_').unwrap_or(name)),
-                value.clone(),
-            )
-        });
+        let extra = attributes
+            .iter()
+            .map(|(name, value)| (format!("_{}", name.trim_prefix('_')), value.clone()));
         let mut fields: Map<_, _> = fields
             .into_iter()
             .chain(extra)

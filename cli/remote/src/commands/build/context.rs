@@ -67,11 +67,7 @@ pub(crate) fn open(path: &Path, file: Option<&Path>) -> anyhow::Result<Inputs> {
         .map(Path::to_owned)
         .or_else(|| defaults.find(|it| it.exists()));
     let file = file.with_context(|| format!("{text} has no Dockerfile; name one with --file"))?;
-    let name = file
-        .strip_prefix(".")
-        .unwrap_or(&file)
-        .display()
-        .to_string();
+    let name = file.trim_prefix(".").display().to_string();
     let (dockerfile, content) = match file == stdin {
         true => (
             "Dockerfile".to_owned(),

@@ -30,7 +30,7 @@ impl Docker {
     /// # Errors
     /// Fails if the address is not a Unix socket path.
     pub(crate) fn at(address: &str) -> anyhow::Result<Self> {
-        let path = address.strip_prefix("unix://").unwrap_or(address);
+        let path = address.trim_prefix("unix://");
         if !path.starts_with('/') {
             bail!(
                 "--from {address}: expected a socket, as in unix:///var/run/docker.sock; forward one from another \

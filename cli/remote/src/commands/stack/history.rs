@@ -76,7 +76,7 @@ pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<Exi
     }
 
     let prefix = format!("{stack}_");
-    let short = |name: &str| name.strip_prefix(&prefix).unwrap_or(name).to_owned();
+    let short = |name: &str| name.trim_prefix(&prefix).to_owned();
     let rows = releases.into_iter().map(|release| ReleaseRow {
         id: release.number.to_string(),
         release: release.number,

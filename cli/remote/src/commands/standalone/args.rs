@@ -290,7 +290,7 @@ pub(crate) struct UpdateArgs {
 
 /// Gives the flags of `service create` the names and meanings that they have in `docker run`.
 fn for_standalone(flag: Arg) -> Arg {
-    let word = |text: &str| Ok::<_, std::convert::Infallible>(Words(vec![text.to_owned()]));
+    let word = |text: &str| Ok::<_, !>(Words(vec![text.to_owned()]));
     let id = flag.get_id().clone();
     match id.as_str() {
         "hosts" => flag.long("add-host"),

@@ -109,7 +109,7 @@ impl PartialFile {
     fn put(&self, path: &Path) -> anyhow::Result<()> {
         std::fs::hard_link(&self.path, path)
             .with_context(|| format!("cannot create {}", path.display()))?;
-        let directory = path.parent().filter(|it| !it.as_os_str().is_empty());
+        let directory = path.parent().filter(|it| !it.is_empty());
         let directory = directory.unwrap_or(Path::new("."));
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
         synced.with_context(|| format!("cannot sync {}", directory.display()))

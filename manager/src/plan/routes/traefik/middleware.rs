@@ -81,7 +81,7 @@ impl<'a> Definitions<'a> {
     fn find(&self, name: &str) -> Result<(&Options<'a>, Option<&'a str>), String> {
         let plain = without_provider(name);
         self.lookups.borrow_mut().insert(plain.to_owned());
-        let own = plain.strip_suffix("@file").unwrap_or(plain);
+        let own = plain.trim_suffix("@file");
         let in_settings = self.in_settings.get(own);
         let Some(((service, options), others)) =
             self.in_labels.get(plain).and_then(|all| all.split_first())
