@@ -2,6 +2,8 @@
 
 release=00bbb07a
 target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
+# A compiler that is newer than the release finds more to deny.
+release_rustflags=--cap-lints=allow
 
 require_release() {
   git cat-file -e "$release^{commit}" 2>/dev/null && return

@@ -28,6 +28,8 @@ fn build(profile: &str, output: &str) -> PathBuf {
                  CARGO_INCREMENTAL=0 cargo build --locked --workspace --bin skep --profile \"$2\" --target-dir target";
     let mut shell = Command::new("sh");
     shell.args(["-ec", build, LAST]).arg(&place).arg(profile);
+    // A compiler that is newer than the release finds more to deny.
+    shell.env("RUSTFLAGS", "--cap-lints=allow");
     let built = shell
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
         .status();
