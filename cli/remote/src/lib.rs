@@ -14,6 +14,8 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use commands::{dispatch, grammar};
+// Only `main.rs` uses it, and cargo would call it unused in a build without that.
+use skep_commit as _;
 
 /// Exit code for an invalid command line, as in Docker. The usual 2 is taken: here it means that something would
 /// change.
