@@ -224,6 +224,27 @@ fn a_drain_timeout_sets_the_exit_code_and_the_drain_continues() {
     assert!(late.err.contains("the drain continues"), "{}", late.err);
 }
 
+#[test]
+#[ignore = "slow tier"]
+fn a_drain_ends_while_an_update_waits_for_its_image() {
+    let cluster = Cluster::up(crate::SKEP, 1, 1);
+    for line in [
+        "node update --availability pause node-1",
+        "service create --name web --update-monitor 1s skep/hello",
+        "node update --availability active node-1",
+        "service update --detach --no-resolve-image --image localhost:5001/web:2 web",
+    ] {
+        cluster.skep_ok("node-1", line);
+    }
+    cluster.until("the update waits", || {
+        let tasks = cluster.skep_ok("node-1", "service ps --no-trunc web");
+        tasks.contains("cannot get image")
+    });
+
+    cluster.skep_ok("node-1", "node drain --wait --timeout 50s node-2");
+    assert_eq!(places(&cluster, "web"), ["node-1"]);
+}
+
 /// Runs `web` on node-2, and wherever else it is placed later; a task is healthy on a node that has `/run/well`.
 fn well_on_node_2(cluster: &Cluster, more: &[&str]) {
     cluster.shell("node-2", "touch /run/well");

@@ -18,9 +18,9 @@ use crate::plan::{attempt, filter, restart, stop};
 use crate::state::{Change, State};
 
 /// A drain waits this long for a new task to be prepared. Then it moves the version that runs.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(10);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for one that has started, and waits for its health check.
-const DRAIN_PATIENCE_FOR_HEALTH: Duration = Duration::from_secs(120);
+const DRAIN_TIMEOUT_FOR_HEALTH: Duration = Duration::from_secs(120);
 
 /// Removes each new task that cannot start yet and whose predecessor has just exited or lost its node. The slot keeps its
 /// turn in the update.
@@ -64,9 +64,9 @@ pub(in crate::plan) fn delays_drain(
         return None;
     };
     let spec = service.templates.get(&old.template)?;
-    let patience = match new.status.state {
-        TaskState::Starting => DRAIN_PATIENCE_FOR_HEALTH,
-        state if state < TaskState::Ready => DRAIN_PATIENCE,
+    let timeout = match new.status.state {
+        TaskState::Starting => DRAIN_TIMEOUT_FOR_HEALTH,
+        state if state < TaskState::Ready => DRAIN_TIMEOUT,
         _ => return None,
     };
     let is_due = is_drained(state, old)
@@ -75,7 +75,7 @@ pub(in crate::plan) fn delays_drain(
         && state
             .nodes()
             .any(|node| filter::unfit(state, service, spec, node).is_none());
-    is_due.then_some((new.id, new.created.after(patience)))
+    is_due.then_some((new.id, new.created.after(timeout)))
 }
 
 fn is_drained(state: &State, task: &Task) -> bool {

@@ -65,7 +65,9 @@ impl Replacements {
         // A job that has failed on the node was not moved.
         all.retain(|task| task.node != Some(node));
 
-        let (mut failed_on, mut moving) = (BTreeSet::new(), &self.moving & here);
+        let mut failed_on = BTreeSet::new();
+        let mut arrived = Slots::new();
+        let mut awaited = Slots::new();
         let mut overlapping = BTreeSet::new();
         let unreplaced = std::mem::take(&mut self.unreplaced);
         for task in &all {
@@ -79,11 +81,13 @@ impl Replacements {
             if is_repeated || is_given_up {
                 return self.fail(task, is_given_up, here.contains(&slot(task)));
             }
-            if is_wanted && here.contains(&slot(task)) && self.has_arrived(task) {
-                overlapping.insert(task.service.to_string());
-            }
-            if is_wanted && !self.has_arrived(task) {
-                moving.insert(slot(task));
+            if is_wanted && self.has_arrived(task) {
+                arrived.insert(slot(task));
+                if here.contains(&slot(task)) {
+                    overlapping.insert(task.service.to_string());
+                }
+            } else if is_wanted {
+                awaited.insert(slot(task));
                 if task.status.state.ended() && task.desired == TaskState::Running {
                     self.unreplaced.insert(task.id);
                 }
@@ -92,7 +96,11 @@ impl Replacements {
         if !overlapping.is_empty() {
             ensure_not_stalled(client, &overlapping).await?;
         }
-        self.moving = moving;
+
+        // Beside a replacement that has arrived, an update may have a task that never starts.
+        self.moving.retain(|slot| {
+            here.contains(slot) || awaited.contains(slot) && !arrived.contains(slot)
+        });
         Ok(&self.moving)
     }
 
