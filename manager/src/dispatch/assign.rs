@@ -172,13 +172,9 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
         binding.is_some_and(|binding| binding.writable && Some(binding.node) == task.node)
     };
     let has_data = has_directories
-        && slot_volumes::of_task(
-            state,
-            task,
-            task.node.and_then(|id| state.node(id)).map(AsRef::as_ref),
-        )
-        .iter()
-        .any(is_bound_here);
+        && slot_volumes::owned_by_task(state, task)
+            .iter()
+            .any(is_bound_here);
     let has_run = |earlier: &Arc<Task>| {
         let mounts = service
             .templates
