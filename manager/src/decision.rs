@@ -19,12 +19,14 @@ use crate::plan::Voters;
 use crate::plan::encryption::EncryptionReports;
 use crate::plan::probes::ProbeReports;
 use crate::plan::routes::ProxyReports;
+use crate::plan::routes::dns::DnsReport;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
-    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, VolumeRequest,
+    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, RecordTarget,
+    VolumeRequest,
 };
 pub(crate) use calls::{Calls, Progress};
 
@@ -41,6 +43,7 @@ pub struct Observations {
     pub shutting_down: BTreeSet<NodeId>,
     /// The last report of each proxy.
     pub proxies: ProxyReports,
+    pub(crate) dns: DnsReport,
     pub(crate) unresponsive: UnresponsiveNodes,
     pub(crate) heard: LastHeard,
     /// The silent nodes whose containers a peer reaches.

@@ -44,6 +44,7 @@ pub mod streams;
 #[cfg(feature = "testing")]
 pub mod testing;
 mod volumes;
+mod web;
 
 pub use manager::{
     Bootstrap, Config, Manager, ManagerStats, ProblemLabels, StartError, UserService,

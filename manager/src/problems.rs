@@ -8,6 +8,7 @@ mod backups;
 mod causes;
 mod cluster;
 mod data;
+mod dns;
 mod drains;
 mod encryption;
 mod firewall;
@@ -39,13 +40,14 @@ use services::Examiner;
 pub(crate) use services::service_status;
 
 /// The rules that are not about one service. They run each time, so none may visit all services or tasks.
-const RULES: [fn(&mut Report<'_>); 10] = [
+const RULES: [fn(&mut Report<'_>); 11] = [
     cluster::quorum,
     cluster::versions,
     cluster::root_certificate,
     cluster::tokens,
     cluster::webhooks,
     cluster::proxies,
+    dns::examine,
     encryption::examine,
     nodes::examine,
     drains::stalled,

@@ -1,13 +1,15 @@
-//! Routes: the tables of the proxies, and certificates. `plan::routes` has what the planner needs to know of them.
+//! Routes: the tables of the proxies, certificates and public DNS. `plan::routes` has what the planner needs to know of them.
 
 pub(crate) mod calls;
 pub mod certificates;
 mod decide;
+pub(crate) mod dns;
 pub(crate) mod migration;
 pub(crate) mod pem;
 mod readiness;
 #[cfg(test)]
 mod tests;
+mod visitors;
 
 pub(crate) use crate::plan::routes::proxies::proxy_nodes;
 pub(crate) use crate::plan::routes::sites::withdrawal_warnings;

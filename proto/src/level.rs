@@ -29,6 +29,8 @@ pub enum Feature {
     HostFirewall,
     /// Tasks run commands after their start and before their stop.
     Hooks,
+    /// The cluster has a DNS provider, a resolver of its own or a floating address.
+    Dns,
 }
 
 impl Feature {
@@ -59,6 +61,7 @@ impl Feature {
             Self::SuspendedTokens => "readmitting a token",
             Self::HostFirewall => "applying the host's firewall",
             Self::Hooks => "a service with post_start or pre_stop",
+            Self::Dns => "a setting for DNS or a floating address",
         }
     }
 }

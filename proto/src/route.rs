@@ -296,14 +296,27 @@ fn issuer(host: &str, options: [Option<&str>; 3]) -> Result<Issuer, &'static str
         [_, None, Some(_)] => Err("key needs cert"),
         [Some("internal"), ..] => Ok(Issuer::Internal),
         [None, ..] if is_private => Ok(Issuer::Internal),
-        _ if host.starts_with('*') => {
-            Err("ACME over HTTP issues no wildcard certificate; add cert=SECRET or tls=internal")
-        }
         _ => Ok(Issuer::Acme),
     }
 }
 
-fn host(text: &str) -> Result<String, String> {
+/// Parses the address of a resolver, whose port may be left out.
+pub fn resolver(text: &str) -> Option<std::net::SocketAddr> {
+    text.parse()
+        .ok()
+        .or_else(|| Some((text.parse::<IpAddr>().ok()?, 53).into()))
+}
+
+/// Returns the wildcard that matches a host.
+pub fn wildcard_of(host: &str) -> Option<String> {
+    Some(format!("*.{}", host.split_once('.')?.1))
+}
+
+/// Returns a host name or a wildcard in lower case.
+///
+/// # Errors
+/// Says what is expected.
+pub fn host(text: &str) -> Result<String, String> {
     let host = text.trim_suffix('.').to_ascii_lowercase();
     let is_label = |it: &str| {
         (1..=63).contains(&it.len())

@@ -15,11 +15,11 @@ const DAY: u64 = 24 * HOUR;
 
 #[test]
 fn invariants_hold_with_routes() {
-    check_routes(&Seeds::first(3));
+    check_routes(&Seeds::first(4));
 }
 
 pub fn check_routes(seeds: &Seeds) {
-    let mut sum = [0; 3];
+    let mut sum = [0; 4];
     for seed in seeds.iter() {
         let it =
             simulate_with_routes(seed, None).unwrap_or_else(|it| panic!("seed {seed}: {it:?}"));
@@ -27,9 +27,10 @@ pub fn check_routes(seeds: &Seeds) {
             sum[0] + it.drains,
             sum[1] + it.renewals,
             sum[2] + it.failed_updates,
+            sum[3] + it.redirections,
         ];
     }
-    println!("drains, renewals and failed updates: {sum:?}");
+    println!("drains, renewals, failed updates and redirections: {sum:?}");
     assert!(seeds.is_replay() || !sum.contains(&0));
 }
 
@@ -38,6 +39,7 @@ fn planted_routing_bugs_are_caught() {
     for (bug, invariant) in [
         (RoutingBug::HidesRequests, 26),
         (RoutingBug::ForgetsBackoff, 27),
+        (RoutingBug::KeepsRecords, 45),
     ] {
         let mut broken = (1..30)
             .filter_map(|seed| simulate_with_routes(seed, Some(bug)).err())

@@ -412,6 +412,7 @@ const MANAGER_LAYERS: [&[&str]; 16] = [
         "memo",
         "metrics",
         "peers",
+        "web",
     ],
     &["state"],
     &["record"],

@@ -119,7 +119,7 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
     writeln!(
         out,
         "<h3>Requests</h3>\n<table>\n<tr><th>Endpoint</th><th>Lost</th><th>Sent</th><th>Longest \
-         gap</th><th>Slowest</th><th>First error</th></tr>"
+         gap</th><th>Affected for</th><th>Slowest</th><th>First error</th></tr>"
     )?;
     for target in &report.requests.doors {
         row(
@@ -129,6 +129,7 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
                 &target.lost.to_string(),
                 &target.sent.to_string(),
                 &format!("{} ms", target.longest_gap_ms),
+                &format!("{} ms", target.affected_ms),
                 &format!("{} ms", target.slowest_ms),
                 target.first_error.as_deref().unwrap_or_default(),
             ],

@@ -38,6 +38,8 @@ struct EndpointProgress {
     settled: u64,
     /// When the last lost request was sent.
     lost: Option<u64>,
+    /// When the first was sent, and when the last ended.
+    affected: Option<(u64, u64)>,
     /// No more requests are made.
     stopped: bool,
 }
@@ -66,6 +68,10 @@ pub struct EndpointReport {
     pub lost: u64,
     /// Longest time from the first of consecutive lost requests to the next answered one, in milliseconds.
     pub longest_gap_ms: u64,
+    /// Time from the first lost request to the end of the last, in milliseconds. If only some addresses of a name fail,
+    /// the gaps are short, and this says for how long visitors were affected.
+    #[serde(default)]
+    pub affected_ms: u64,
     /// Longest response time, in milliseconds.
     pub slowest_ms: u64,
     /// The error of the first lost request.
@@ -131,6 +137,10 @@ impl Requests {
             .filter(|_| sample.error.is_some())
         {
             latest.lost = latest.lost.max(Some(sample.at));
+            let ended = sample.at.saturating_add(sample.took);
+            let (first, last) = latest.affected.get_or_insert((sample.at, ended));
+            (*first, *last) = (sample.at.min(*first), ended.max(*last));
+            target.affected_ms = *last - *first;
         }
         self.span(sample);
     }
@@ -238,7 +248,7 @@ mod tests {
         let report = requests.report(1000);
         let target = &report.doors[0];
         assert_eq!((report.sent, report.lost), (5, 3));
-        assert_eq!(target.longest_gap_ms, 1200);
+        assert_eq!((target.longest_gap_ms, target.affected_ms), (1200, 2010));
         assert_eq!(target.first_error.as_deref(), Some("refused"));
         let lost: Vec<i64> = report
             .spans

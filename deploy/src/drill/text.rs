@@ -53,7 +53,11 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
             seconds(target.slowest_ms)
         )?;
         match &target.first_error {
-            Some(error) => writeln!(out, " ({error})")?,
+            Some(error) => writeln!(
+                out,
+                "; affected for {} ({error})",
+                seconds(target.affected_ms)
+            )?,
             None => writeln!(out)?,
         }
     }

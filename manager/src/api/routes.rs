@@ -1,6 +1,7 @@
 //! The `Routing` gRPC service.
 
 mod access_log;
+mod dns;
 pub(super) mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,7 +45,8 @@ impl Routing for Control {
             let backends = backends
                 .entry(service.id)
                 .or_insert_with(|| Backends::of(&state, service));
-            let order = wanted.get(&route.host).filter(|_| route.tls.is_some());
+            let order =
+                certificates::order_for(&wanted, &route.host).filter(|_| route.tls.is_some());
             let issued = order.and_then(|it| state.certificate(&it.host)?.issued.as_ref());
             let due = order.filter(|it| it.is_due(&state, wall_time()));
             let message = due.map(|it| {
@@ -94,11 +96,18 @@ impl Routing for Control {
             pem::certificates(roots.as_bytes()).map_err(invalid)?;
             *roots = pem::normalized(roots.as_bytes());
         }
-        let change = |state: &State| {
-            let old = state.route_settings();
-            let new = Settings::clone(old)
+        let credentials = message.settings.remove(dns::CREDENTIALS);
+        let changed = |state: &State| {
+            Settings::clone(state.route_settings())
                 .with(&with_options(state, &message.settings))
-                .map_err(Status::invalid_argument)?;
+                .map_err(Status::invalid_argument)
+        };
+        let before = self.read().await?;
+        dns::verify(&before, &changed(&before)?, credentials.as_deref()).await?;
+        drop(before);
+
+        let change = |state: &State| {
+            let new = changed(state)?;
             // A manager of the previous release would refuse the stored setting.
             let is_upgraded = self.cluster(state)?.feature_level >= skep_proto::level::KNOWN;
             if !is_upgraded && !new.entrypoint_options.is_empty() {
@@ -111,9 +120,16 @@ impl Routing for Control {
             if listens {
                 routes::check_ports(state, &new, "").map_err(Status::failed_precondition)?;
             }
-            Ok(state.put_route_settings(new))
+            let mut operations = Vec::from_iter(dns::store(state, &new, credentials.as_deref()));
+            operations.push(state.put_route_settings(new));
+            Ok(operations)
         };
         retry_on_conflict(|| self.change_routes(&message.request, &change)).await?;
+        let is_about_dns =
+            |name: &String| name.starts_with("dns-") || name.starts_with("floating-");
+        if credentials.is_some() || message.settings.keys().any(is_about_dns) {
+            self.await_dns().await?;
+        }
         Ok(Response::new(Default::default()))
     }
 
@@ -122,8 +138,9 @@ impl Routing for Control {
         request: Request<wire::PlanMigrationRequest>,
     ) -> RpcResult<wire::PlanMigrationResponse> {
         let state = self.read().await?;
-        let plan = migration::plan(&state, &request.get_ref().settings)
-            .map_err(Status::invalid_argument)?;
+        let mut settings = request.into_inner().settings;
+        settings.remove(dns::CREDENTIALS);
+        let plan = migration::plan(&state, &settings).map_err(Status::invalid_argument)?;
         let sites = plan.sites.into_iter().map(|site| wire::PlannedSite {
             url: site.url,
             service: site.service,
@@ -152,14 +169,14 @@ impl Routing for Control {
     ) -> RpcResult<wire::RenewCertificateResponse> {
         let host = request.get_ref().host.to_ascii_lowercase();
         let change = |state: &State| {
-            let order = certificates::wanted(state, &routes::served(state)).remove(&host);
-            let order = order.ok_or_else(|| {
+            let wanted = certificates::wanted(state, &routes::served(state));
+            let order = certificates::order_for(&wanted, &host).ok_or_else(|| {
                 Status::not_found(format!(
                     "no https:// route has the host {host:?}; list routes with: skep route ls"
                 ))
             })?;
             let forced = order.force(state, self.store.now());
-            forced.map_err(|why| {
+            forced.map(|operation| vec![operation]).map_err(|why| {
                 Status::failed_precondition(format!(
                     "cannot renew the certificate of {host}: {why}"
                 ))
@@ -195,12 +212,12 @@ impl Control {
     async fn change_routes(
         &self,
         request: &[u8],
-        change: &(dyn Fn(&State) -> Result<Operation, Status> + Sync),
+        change: &(dyn Fn(&State) -> Result<Vec<Operation>, Status> + Sync),
     ) -> Result<(), Status> {
         let request = wire::request_id(request).map_err(|it| errors::malformed(&it))?;
         let state = self.read().await?;
         if state.answered(request).is_none() {
-            self.commit_with(request, Answer::Done, Vec::new(), vec![change(&state)?])
+            self.commit_with(request, Answer::Done, Vec::new(), change(&state)?)
                 .await?;
         }
         Ok(())
@@ -231,6 +248,7 @@ impl Control {
         );
         warnings.extend(served.notes.values().cloned());
         warnings.extend(certificates::from_other_directories(state, served));
+        warnings.extend(crate::plan::routes::dns::warnings(state));
         if !served.routes.is_empty() {
             let reports = self.live.proxies().reports();
             warnings.extend(reports.errors(state, 0));
@@ -279,6 +297,7 @@ impl Control {
                 state,
                 service,
                 &self.live.proxies().reports(),
+                &self.live.proxies().dns_report(),
                 (now, wall_time()),
             )
         {

@@ -2,8 +2,10 @@
 //!
 //! Any call may be repeated or cancelled at any point, by this leader or the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::backoff::Backoff;
@@ -16,7 +18,7 @@ use skep_proto::volume_move::VolumeMove;
 
 use super::{BackupCall, BackupOutput};
 use crate::plan::Pull;
-use crate::state::{CopyReport, Issued};
+use crate::state::{CopyReport, Issued, RecordOwner};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// For calls that cost a registry's quota, or much of the leader's time.
@@ -29,6 +31,8 @@ const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
 const URGENT_CLEAN_UPS: u32 = 6;
 /// A node measures for half a second, so a sample is taken every 5 s.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(4500);
+/// How often records and floating addresses are compared, in case a user or a deposed leader has changed them.
+const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A call with its arguments.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,6 +53,21 @@ pub enum Call {
     Certificate(String, Issuer),
     /// Follows the CA's renewal information, until it wants certificates renewed.
     CheckRenewals,
+    /// Removes the TXT records of the challenges that no order uses.
+    CleanChallenges,
+    /// Makes the DNS provider agree with the target that has this number.
+    SyncRecords(u64, Arc<RecordTarget>),
+    /// Calls the hook of the floating addresses.
+    MoveAddress {
+        /// The node that gets them.
+        holder: NodeId,
+        /// It rises with each new holder.
+        generation: u64,
+        /// The version of the settings.
+        settings: u64,
+    },
+    /// Looks up the addresses of the routed names.
+    ResolveHosts,
     /// Measures the CPU use of the tasks of autoscaled services.
     SampleCpu,
     /// Finds the moves that spread all services evenly.
@@ -83,12 +102,31 @@ pub enum CallId {
     SyncProxy(NodeId),
     Certificate(String),
     CheckRenewals,
+    CleanChallenges,
+    SyncRecords(u64),
+    MoveAddress(u64, u64),
+    ResolveHosts,
     SampleCpu,
     PlanRebalance,
     FindImageVolumes(ServiceId),
     Notify(String, u64),
     Ping(String, Duration),
     Backup(BackupCall),
+}
+
+/// What the address records should be.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RecordTarget {
+    /// The version of the settings.
+    pub settings: u64,
+    /// The names that get the addresses, unless their records are somebody else's.
+    pub names: BTreeSet<String>,
+    /// The names whose records are removed.
+    pub released: BTreeSet<String>,
+    /// Never empty.
+    pub addresses: BTreeSet<IpAddr>,
+    /// The other addresses of nodes. No name server may have them in the end.
+    pub withdrawn: BTreeSet<IpAddr>,
 }
 
 /// A request to a node about its volumes.
@@ -137,7 +175,7 @@ pub enum Output {
     Copies(CopyReports),
     /// Whether the volume was renamed. An empty one is not.
     SetAside(bool),
-    /// A step that ends a phase of a move is done.
+    /// A step that ends a phase of a move is done, or a floating address has moved.
     PhaseDone,
     /// The nodes of an ended move have cleaned up. The source still keeps these volumes as old copies.
     CleanedUp(Vec<String>),
@@ -145,6 +183,8 @@ pub enum Output {
     Certificate(Result<Issued, OrderError>),
     /// The hosts whose certificates the CA wants renewed now, each with the expiry of that certificate.
     Renewals(Vec<(String, WallTime)>),
+    /// The names whose records are as they should be, and the first error of the others.
+    Records(BTreeMap<String, RecordOwner>, Option<String>),
     /// The CPU use of tasks since the last sample, in billionths of a core.
     CpuUsage(BTreeMap<TaskId, u64>),
     /// The moves of a rebalance.
@@ -231,6 +271,14 @@ impl Call {
             Self::SyncProxy(node) => CallId::SyncProxy(*node),
             Self::Certificate(host, _) => CallId::Certificate(host.clone()),
             Self::CheckRenewals => CallId::CheckRenewals,
+            Self::CleanChallenges => CallId::CleanChallenges,
+            Self::SyncRecords(number, _) => CallId::SyncRecords(*number),
+            Self::MoveAddress {
+                generation,
+                settings,
+                ..
+            } => CallId::MoveAddress(*generation, *settings),
+            Self::ResolveHosts => CallId::ResolveHosts,
             Self::SampleCpu => CallId::SampleCpu,
             Self::PlanRebalance => CallId::PlanRebalance,
             Self::FindImageVolumes(service) => CallId::FindImageVolumes(*service),
@@ -265,6 +313,9 @@ impl Call {
             Self::Move(_, MoveStep::Retire) => CLEAN_UP_INTERVAL,
             Self::Move(..) => SECOND * 2,
             Self::SyncProxy(_) => SECOND / 2,
+            Self::CleanChallenges | Self::SyncRecords(..) | Self::MoveAddress { .. } => {
+                SLOW_RETRIES.doubled(failures.saturating_sub(1))
+            }
             Self::Backup { call, .. } => call.retry_after(failures),
             Self::Notify(..) => WEBHOOK_RETRIES.doubled(failures.saturating_sub(1)),
             Self::Ping(_, interval) => WEBHOOK_RETRIES
@@ -292,7 +343,9 @@ impl Call {
             Self::Volumes(..) => Some(Duration::ZERO),
             Self::Notify(..) | Self::Backup { .. } => None,
             Self::Ping(_, interval) => Some(*interval),
-            Self::CheckRenewals => Some(SECOND),
+            Self::CheckRenewals | Self::CleanChallenges => Some(SECOND),
+            Self::SyncRecords(..) | Self::MoveAddress { .. } => Some(COMPARE_INTERVAL),
+            Self::ResolveHosts => Some(SECOND * 10),
             Self::SampleCpu => Some(SAMPLE_PAUSE),
             Self::Move(..) | Self::BuildProxyTable | Self::SyncProxy(_) => Some(SECOND / 10),
         }
@@ -316,6 +369,10 @@ impl fmt::Display for Call {
             Self::SyncProxy(node) => write!(f, "update the proxy on node {node}"),
             Self::Certificate(host, _) => write!(f, "get a certificate for {host}"),
             Self::CheckRenewals => f.write_str("get the CA's renewal information"),
+            Self::CleanChallenges => f.write_str("clean up after DNS challenges"),
+            Self::SyncRecords(..) => f.write_str("update the DNS records"),
+            Self::MoveAddress { .. } => f.write_str("move the floating address"),
+            Self::ResolveHosts => f.write_str("resolve the routed names"),
             Self::SampleCpu => f.write_str("measure the CPU use of tasks"),
             Self::PlanRebalance => f.write_str("rebalance"),
             Self::FindImageVolumes(service) => write!(f, "list the volumes of service {service}"),

@@ -102,6 +102,7 @@ fn refuses(cost: &Cost) -> bool {
         | Kind::Volume
         | Kind::Data
         | Kind::Container
+        | Kind::Visitors
         | Kind::Image => false,
     }
 }

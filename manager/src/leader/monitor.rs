@@ -119,6 +119,7 @@ impl ProblemMonitor {
             encryption: live.encryption_reports(),
             proxies: live.proxies().reports(),
             proxy_errors,
+            dns: live.proxies().dns_report(),
             failing_webhooks: failing.collect(),
         }
     }

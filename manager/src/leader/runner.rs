@@ -109,6 +109,7 @@ impl Runner {
                 .and_then(|turn| self.live.start_of(turn.node).boot_id);
         }
         observed.proxies = self.live.proxies().reports();
+        observed.dns = self.live.proxies().dns_report();
         observed.image_copies = self.live.image_copies().recent(now);
         observed.problems = self.monitor.latest();
         self.live.set_pulls(observed.pulls());
@@ -258,6 +259,12 @@ impl Callers {
             Call::SyncProxy(node) => Box::pin(self.routes.sync_proxy(*node)).await,
             Call::Certificate(host, issuer) => Box::pin(self.routes.issue(host, issuer)).await,
             Call::CheckRenewals => Box::pin(self.routes.check_renewals()).await,
+            Call::CleanChallenges => Box::pin(self.routes.clean_challenges()).await,
+            Call::SyncRecords(_, target) => Box::pin(self.routes.sync_records(target)).await,
+            Call::MoveAddress {
+                holder, generation, ..
+            } => Box::pin(self.routes.move_address(*holder, *generation)).await,
+            Call::ResolveHosts => Box::pin(self.routes.resolve_hosts()).await,
             Call::Notify(webhook, number) => Box::pin(self.webhooks.notify(webhook, *number)).await,
             Call::Ping(webhook, _) => Box::pin(self.webhooks.ping(webhook)).await,
             Call::Backup { call, is_retry } => {

@@ -9,9 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use reqwest::redirect::Policy;
 use reqwest::{StatusCode, Url};
-use rustls::{ClientConfig, RootCertStore};
 use skep_proto::file::Content;
 use skep_proto::time::WallTime;
 use tokio::time::{Instant, sleep};
@@ -323,9 +321,8 @@ async fn post(webhook: &Webhook, payload: Payload) -> Result<Reply, DeliveryErro
     if webhook.format == WebhookFormat::Discord && url.query_pairs().all(|(key, _)| key != "wait") {
         target.query_pairs_mut().append_pair("wait", "true");
     }
-    let is_tls = url.scheme() == "https";
-    let client = tokio::task::spawn_blocking(move || client(is_tls)).await;
-    let client = client.map_err(|error| DeliveryError::of(&error))??;
+    let client = crate::web::client(&url, REQUEST_TIMEOUT).await;
+    let client = client.map_err(|error| DeliveryError::of(&*error))?;
 
     let mut request = client.post(target).body(payload.body);
     for (name, value) in payload.headers {
@@ -355,27 +352,4 @@ async fn post(webhook: &Webhook, payload: Payload) -> Result<Reply, DeliveryErro
         }),
         pause: response::pause(&url, status, response.headers(), &body, SystemTime::now()),
     })
-}
-
-/// Reads the machine's CA certificates, which blocks.
-fn client(is_tls: bool) -> Result<reqwest::Client, DeliveryError> {
-    let mut roots = RootCertStore::empty();
-    if is_tls {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| DeliveryError::of(&error))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-
-    // A redirect would take the message to a host that no administrator has named.
-    reqwest::Client::builder()
-        .tls_backend_preconfigured(tls)
-        .redirect(Policy::none())
-        .user_agent("skep")
-        .timeout(REQUEST_TIMEOUT)
-        .build()
-        .map_err(|error| DeliveryError::of(&error))
 }

@@ -84,6 +84,8 @@ pub(crate) enum Kind {
     Image,
     /// A backup, a restore or a volume move is interrupted.
     Transfer,
+    /// DNS records or a floating address still lead to the node.
+    Visitors,
 }
 
 impl Kind {
@@ -100,6 +102,7 @@ impl Kind {
             Self::Container => "container",
             Self::Image => "image",
             Self::Transfer => "transfer",
+            Self::Visitors => "visitors",
         }
     }
 }
@@ -158,6 +161,7 @@ pub(crate) fn with_images(
         review.silent_peers();
         review.idle_volumes();
         review.images();
+        review.visitors();
     }
     review.transfers();
     review.costs

@@ -1,6 +1,7 @@
 //! Decides which routes are served, by which nodes and with which tasks. Pure.
 
 pub(crate) mod dependencies;
+pub(crate) mod dns;
 #[cfg(test)]
 pub(crate) mod fixture;
 mod protection;

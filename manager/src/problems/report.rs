@@ -40,6 +40,7 @@ pub(crate) struct Facts {
     pub(crate) proxies: ProxyReports,
     /// Why proxies do not run, or get no updates.
     pub(crate) proxy_errors: Vec<String>,
+    pub(crate) dns: crate::plan::routes::dns::DnsReport,
     /// By the name of the webhook.
     pub(crate) failing_webhooks: BTreeMap<String, Failure>,
 }

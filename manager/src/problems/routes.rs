@@ -10,6 +10,7 @@ use super::cluster::{ahead_of, expiry_text};
 use super::kind;
 use super::report::{Report, Subject, listed};
 use super::sites::Sites;
+use crate::plan::routes::dns::Wildcards;
 use crate::plan::routes::{Backends, served};
 use crate::state::State;
 use crate::state::routes::RouteSources;
@@ -21,6 +22,7 @@ pub(super) struct RouteIndex {
     sources: Option<RouteSources>,
     by_service: BTreeMap<ServiceId, Vec<Route>>,
     issuers: BTreeMap<String, Issuer>,
+    wildcards: Wildcards,
     pub(super) sites: Sites,
 }
 
@@ -39,7 +41,9 @@ impl RouteIndex {
 
         self.sites = Sites::of(state, &served);
         let before = std::mem::take(&mut self.by_service);
-        self.issuers.clear();
+        self.wildcards = Wildcards::of(state.route_settings(), &served);
+        let wildcards = self.wildcards.0.iter();
+        self.issuers = wildcards.map(|name| (name.clone(), Issuer::Acme)).collect();
         for (service, route) in served.routes {
             if let Some(issuer) = &route.tls {
                 self.issuers.insert(route.host.clone(), issuer.clone());
@@ -98,7 +102,9 @@ impl RouteIndex {
 
     pub(super) fn examine_certificates(&self, report: &mut Report<'_>) {
         for (host, issuer) in &self.issuers {
-            certificate(report, host, issuer);
+            if *issuer != Issuer::Acme || !self.wildcards.cover(report.state, host) {
+                certificate(report, host, issuer);
+            }
         }
     }
 }

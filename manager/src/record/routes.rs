@@ -10,7 +10,8 @@ use super::stored::route_record::Kind;
 use super::{RecordError, stored, unknown_kind};
 use crate::state::routes::Settings;
 use crate::state::routes::bindings::{Binding, Bindings, BoundService, Scope};
-use crate::state::{Certificate, Expiry, Issued, RouteOperation};
+use crate::state::routes::dns::Withdrawal;
+use crate::state::{Certificate, Expiry, Issued, Published, RecordOwner, RouteOperation};
 
 pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
     let site;
@@ -34,6 +35,11 @@ pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
             &**host,
             *version,
             Kind::DeletedCertificate(stored::Empty {}),
+        ),
+        RouteOperation::PutPublished(published) => (
+            "",
+            published.version,
+            Kind::Published(write_published(published)),
         ),
         RouteOperation::PutKey(name, version, it) => {
             (&**name, *version, Kind::Key(it.bytes().to_vec()))
@@ -90,6 +96,9 @@ pub(super) fn read(
         }
         Kind::Bindings(bindings) => read_bindings(&name, version, bindings).ok_or_else(|| {
             RecordError::Malformed(format!("the bindings of service {name} have an invalid ID"))
+        })?,
+        Kind::Published(published) => read_published(version, published).ok_or_else(|| {
+            RecordError::Malformed("the published addresses are invalid".to_owned())
         })?,
         Kind::DeletedCertificate(_) => RouteOperation::DeleteCertificate(name, version),
         Kind::Key(key) => RouteOperation::PutKey(name, version, Content::new(key)),
@@ -172,4 +181,59 @@ fn read_bindings(site: &str, version: u64, from: stored::SiteBindings) -> Option
     }
     let bindings = Arc::new(Bindings { version, by_name });
     Some(RouteOperation::PutBindings(site.parse().ok()?, bindings))
+}
+
+fn write_published(published: &Published) -> stored::PublishedAddresses {
+    let addresses = published.addresses.iter();
+    let names = published.names.iter().map(|(name, owner)| {
+        let owner = match owner {
+            RecordOwner::Cluster => stored::RecordOwner::Cluster,
+            RecordOwner::Alias => stored::RecordOwner::Alias,
+            RecordOwner::Other => stored::RecordOwner::Other,
+        };
+        (name.clone(), owner.into())
+    });
+    stored::PublishedAddresses {
+        addresses: addresses
+            .map(|(address, node)| (address.to_string(), node.to_string()))
+            .collect(),
+        holder: published.holder.map(|node| node.to_string()),
+        generation: published.generation,
+        withdrawal: published.withdrawal.map(|withdrawal| stored::Withdrawal {
+            node: withdrawal.node.to_string(),
+            requested: withdrawal.requested.millis(),
+            ends: withdrawal.ends.millis(),
+        }),
+        names: names.collect(),
+    }
+}
+
+fn read_published(version: u64, from: stored::PublishedAddresses) -> Option<RouteOperation> {
+    let mut published = Published {
+        version,
+        holder: from.holder.map(|node| node.parse()).transpose().ok()?,
+        generation: from.generation,
+        ..Published::default()
+    };
+    for (address, node) in from.addresses {
+        published
+            .addresses
+            .insert(address.parse().ok()?, node.parse().ok()?);
+    }
+    for (name, owner) in from.names {
+        let owner = match stored::RecordOwner::try_from(owner).ok()? {
+            stored::RecordOwner::Cluster => RecordOwner::Cluster,
+            stored::RecordOwner::Alias => RecordOwner::Alias,
+            stored::RecordOwner::Other => RecordOwner::Other,
+        };
+        published.names.insert(name, owner);
+    }
+    if let Some(withdrawal) = from.withdrawal {
+        published.withdrawal = Some(Withdrawal {
+            node: withdrawal.node.parse().ok()?,
+            requested: ClusterTime::from_millis(withdrawal.requested),
+            ends: ClusterTime::from_millis(withdrawal.ends),
+        });
+    }
+    Some(RouteOperation::PutPublished(Arc::new(published)))
 }

@@ -69,7 +69,8 @@ pub async fn restore(
 ) -> Result<Vault, RecoveryError> {
     let lock = backup.cluster().map(Autolock::from).unwrap_or_default();
     let vault = Vault::open(directory, &lock)?;
-    let operations = Vec::from_iter(backup.published.state.stop_backups());
+    let state = &backup.published.state;
+    let operations = Vec::from_iter(state.stop_backups().into_iter().chain(state.pause_dns()));
     seed(
         directory,
         backup.published,

@@ -13,7 +13,9 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use tokio::sync::{Mutex, watch};
 
+use super::dns::challenges::Challenges;
 use super::{ProxyReport, ProxyReports};
+use crate::plan::routes::dns::DnsReport;
 use crate::raft_store::RaftStore;
 use crate::state::{Entry, RouteOperation};
 use crate::streams::NodeChannels;
@@ -26,13 +28,21 @@ pub(crate) const INTERNAL_CA: &str = "internal";
 pub(crate) struct Proxies {
     reports: watch::Sender<ProxyReports>,
     wakeups: watch::Sender<u64>,
+    pub(super) dns: Arc<parking_lot::Mutex<DnsReport>>,
 }
 
 impl Proxies {
     /// A change that a decision may wait for is announced through `wakeups`.
     pub(crate) fn new(wakeups: watch::Sender<u64>) -> Self {
-        let reports = watch::Sender::default();
-        Self { reports, wakeups }
+        Self {
+            reports: watch::Sender::default(),
+            wakeups,
+            dns: Arc::default(),
+        }
+    }
+
+    pub(crate) fn dns_report(&self) -> DnsReport {
+        self.dns.lock().clone()
     }
 
     pub(crate) fn reports(&self) -> ProxyReports {
@@ -75,9 +85,10 @@ impl Proxies {
 
 /// What the calls for routes share during one term.
 pub(crate) struct RouteCalls {
-    store: RaftStore,
+    pub(super) store: RaftStore,
     nodes: NodeChannels,
-    proxies: Proxies,
+    pub(super) proxies: Proxies,
+    pub(super) dns_challenges: Challenges,
     /// What the nodes should have. At first it names no node.
     desired: watch::Sender<Arc<sync::Desired>>,
     /// The responses to the open HTTP-01 challenges, by token.
@@ -90,10 +101,13 @@ pub(crate) struct RouteCalls {
 
 impl RouteCalls {
     pub(crate) fn new(store: RaftStore, nodes: NodeChannels, proxies: Proxies) -> Self {
+        // What an earlier term has found may be long outdated.
+        *proxies.dns.lock() = DnsReport::default();
         Self {
             store,
             nodes,
             proxies,
+            dns_challenges: Challenges::default(),
             desired: watch::Sender::default(),
             challenges: watch::Sender::default(),
             account: Mutex::default(),
@@ -102,7 +116,7 @@ impl RouteCalls {
     }
 
     /// Commits a new key. This is the one write that no step decides: a call must not use a key that could be lost.
-    async fn store_key(&self, put: RouteOperation) -> Result<(), String> {
+    pub(super) async fn store_key(&self, put: RouteOperation) -> Result<(), String> {
         let outcome = self
             .store
             .propose_with(Entry::default(), vec![put.into()])

@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::route::Issuer;
+use skep_proto::route::{Issuer, wildcard_of};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::unit::duration_text;
 
 use super::{Served, Settings, pem};
+use crate::plan::routes::dns::Wildcards;
 use crate::state::{Certificate, Expiry, Issued, Operation, RouteOperation, State};
 
 /// The seconds after the first, second and later attempts. The first covers a leader that was lost during an order.
@@ -40,6 +41,11 @@ pub fn wanted(state: &State, served: &Served) -> BTreeMap<String, Order> {
     wanted_with(state, state.route_settings(), served)
 }
 
+/// Returns the order whose certificate a host is served with: its own, or that of its wildcard.
+pub(crate) fn order_for<'a>(wanted: &'a BTreeMap<String, Order>, host: &str) -> Option<&'a Order> {
+    wanted.get(host).or_else(|| wanted.get(&wildcard_of(host)?))
+}
+
 pub(super) fn wanted_with(
     state: &State,
     settings: &Settings,
@@ -49,6 +55,7 @@ pub(super) fn wanted_with(
         BTreeMap::new(),
         StoredCertificates::of(state, settings, served),
     );
+    let wildcards = Wildcards::of(settings, served);
     for (service, route) in &served.routes {
         let (host, Some(named)) = (&route.host, &route.tls) else {
             continue;
@@ -59,6 +66,9 @@ pub(super) fn wanted_with(
             .covering(state, host)
             .filter(|_| is_free)
             .unwrap_or(named);
+        if *issuer == Issuer::Acme && wildcards.cover(state, host) {
+            continue;
+        }
         let version = |name: &String| state.secret_named(name).map_or(0, |(version, _)| version);
         let source = match issuer {
             Issuer::Acme => settings.directory.clone(),
@@ -73,6 +83,13 @@ pub(super) fn wanted_with(
             host: host.clone(),
             issuer: issuer.clone(),
             source,
+        });
+    }
+    for host in wildcards.0 {
+        wanted.entry(host.clone()).or_insert_with(|| Order {
+            host,
+            issuer: Issuer::Acme,
+            source: settings.directory.clone(),
         });
     }
     wanted
@@ -108,11 +125,11 @@ impl StoredCertificates {
 
     /// A host that has a certificate from ACME keeps to that.
     fn covering(&self, state: &State, host: &str) -> Option<&Issuer> {
-        let wildcard = || self.0.get(&format!("*.{}", host.split_once('.')?.1));
+        let wildcard = || self.0.get(&wildcard_of(host)?);
         let issuer = self.0.get(host).or_else(wildcard)?;
         let is_from_acme = state
             .certificate(host)
-            .is_some_and(|record| record.source.starts_with("https://"));
+            .is_some_and(|record| record.is_from_acme());
         (!is_from_acme).then_some(issuer)
     }
 }
@@ -236,9 +253,7 @@ impl Order {
 
     /// Whether another ACME CA has issued a record. It stays until it is due, since the new directory may be for testing.
     fn is_of_other_directory(&self, record: &Certificate) -> bool {
-        self.issuer == Issuer::Acme
-            && record.source != self.source
-            && record.source.starts_with("https://")
+        self.issuer == Issuer::Acme && record.source != self.source && record.is_from_acme()
     }
 
     fn issued<'a>(&self, state: &'a State) -> Option<&'a Issued> {
@@ -261,6 +276,12 @@ impl Order {
         }
         if !state.route_settings().acme {
             return Some("ACME is off; accept the CA's terms with: skep route config --acme on, or give the route tls=internal or cert=SECRET".to_owned());
+        }
+        if self.host.starts_with('*') && state.route_settings().dns.is_paused {
+            return Some(
+                "changes to DNS are paused; go on with: skep route config --dns-paused off"
+                    .to_owned(),
+            );
         }
         let own = state
             .certificate(&self.host)
@@ -439,12 +460,17 @@ pub fn upkeep(
             ));
         }
         let is_valid = expiry.is_some_and(|it| it != Expiry::Expired);
-        let is_kept = is_valid && record.source.starts_with("https://")
+        let is_kept = is_valid && record.is_from_acme()
             || record
                 .orders
                 .iter()
                 .any(|at| is_valid || now.since(*at) < ACCOUNT_LIMIT.1);
-        (!is_kept).then(|| RouteOperation::DeleteCertificate(host.clone(), record.version).into())
+        // The proxies prefer a host's own certificate to its wildcard, and nothing renews it.
+        let is_outdated = |issued: &Issued| issued.is_due(wall) || !record.is_from_acme();
+        let is_replaced = record.issued.as_ref().is_some_and(is_outdated)
+            && order_for(wanted, host).is_some_and(|order| order.is_met(state, wall));
+        (!is_kept || is_replaced)
+            .then(|| RouteOperation::DeleteCertificate(host.clone(), record.version).into())
     });
     operations.take(MAX_UPKEEP).collect()
 }

@@ -1,6 +1,6 @@
 //! Decides which proxies are kept up to date, and when an attempt to get a certificate starts. Pure.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +10,8 @@ use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::certificates::{self, Order};
-use super::{Settings, served};
+use super::dns::challenges;
+use super::{Settings, runs_proxy, served, visitors};
 use crate::decision::{Call, CallId, Decisions, Observations, Output, entry_with_operations};
 use crate::plan::routes::dependencies;
 use crate::state::routes::bindings::DnsNames;
@@ -22,6 +23,8 @@ const STEP: &str = "routes";
 const MAX_ATTEMPTS: usize = 8;
 /// An attempt may outlast its back-off, and its error must be seen before the next one clears it.
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// A new leader resumes the open orders by then, and the CA may still be looking for their records.
+const RESUME_TIME: Duration = Duration::from_secs(15);
 
 /// The sites that one pass binds.
 const MAX_BINDINGS: usize = 16;
@@ -34,6 +37,9 @@ pub(crate) struct Memory {
     unfinished: Vec<ServiceId>,
     wanted: BTreeMap<String, Order>,
     wants_acme: bool,
+    /// The routed names and the wildcards.
+    hosts: BTreeSet<String>,
+    visitors: visitors::Memory,
     attempts: BTreeMap<String, Attempt>,
     /// `None` if the next pass has to examine all certificates.
     idle: Option<Idle>,
@@ -73,6 +79,7 @@ pub(super) fn synced_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
 pub(crate) fn decide(
     state: &State,
     observed: &Observations,
+    may_scan: bool,
     memory: &mut Memory,
     decisions: &mut Decisions,
 ) {
@@ -93,6 +100,7 @@ pub(crate) fn decide(
         memory.follow_attempts(state, observed, decisions);
         memory.follow_renewal_information(state, observed, decisions);
         memory.examine_certificates(state, observed, decisions);
+        memory.follow_dns(state, observed, may_scan, decisions);
     } else if state.routed().any(|(_, routes)| !routes.is_empty()) {
         let first = state.put_route_settings(Settings::default());
         decisions.propose(STEP, entry_with_operations(vec![first]));
@@ -124,10 +132,37 @@ impl Memory {
             self.sources = Some(state.route_sources());
             self.wanted = certificates::wanted(state, &served);
             self.wants_acme = state.route_settings().acme && self.wanted.values().any(is_acme);
+            let hosts = served.routes.iter().map(|(_, route)| &route.host);
+            self.hosts = hosts
+                .chain(&state.route_settings().dns.wildcards)
+                .cloned()
+                .collect();
             self.unfinished = served.unfinished;
             self.bound = (served.logins.is_empty() && served.pages.is_empty())
                 .then_some(Bound { names: None });
             self.idle = None;
+        }
+    }
+
+    fn follow_dns(
+        &mut self,
+        state: &State,
+        observed: &Observations,
+        may_scan: bool,
+        decisions: &mut Decisions,
+    ) {
+        self.visitors
+            .decide(state, observed, &self.hosts, may_scan, decisions);
+        if !self.hosts.is_empty() && state.down_nodes().any(|node| runs_proxy(state, node)) {
+            decisions.run(Call::ResolveHosts);
+        }
+        if challenges::any_stored(state) && !state.route_settings().dns.is_paused {
+            let resumed_at = observed.liveness.leading_since.after(RESUME_TIME);
+            if resumed_at <= observed.now {
+                decisions.run(Call::CleanChallenges);
+            } else {
+                decisions.wake(resumed_at);
+            }
         }
     }
 
@@ -174,6 +209,8 @@ impl Memory {
             let is_wanted = self.wanted.get(host) == Some(order)
                 && (state.route_settings().acme || !is_acme(order));
             if !is_committed || !is_wanted || observed.calls.is_done(&id) {
+                // The hosts below a new wildcard need no orders of their own any more.
+                self.sources.take_if(|_| host.starts_with('*'));
                 return false;
             }
 
@@ -294,7 +331,7 @@ impl Memory {
                 continue;
             };
             *free -= 1;
-            if is_acme(order) && !proxies_serve(state, observed) {
+            if is_acme(order) && !host.starts_with('*') && !proxies_serve(state, observed) {
                 idle.awaits_proxies = true;
                 continue;
             }

@@ -45,6 +45,8 @@ pub(crate) fn plan(state: &State, changes: &BTreeMap<String, String>) -> Result<
     let changes = traefik::with_options(state, &changes);
     let settings = Settings::clone(state.route_settings()).with(&changes)?;
 
+    plan.warnings.extend(traefik::dns_advice(state, &settings));
+
     let (before, after) = (
         Sites::of(state, state.route_settings(), None),
         Sites::of(state, &settings, None),
@@ -117,8 +119,7 @@ impl Plan {
                 continue;
             };
             let needs_acme = route.tls.is_some()
-                && wanted
-                    .get(&route.host)
+                && certificates::order_for(&wanted, &route.host)
                     .is_some_and(|order| order.issuer == Issuer::Acme);
             let certificate = (needs_acme && !settings.acme).then(|| {
                 "it needs a certificate; give --acme on or --default-certificate SECRET".to_owned()

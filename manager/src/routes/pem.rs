@@ -108,9 +108,7 @@ pub(crate) fn check(host: &str, pem: Content, wall: WallTime) -> Result<Issued, 
     let provider = rustls::crypto::aws_lc_rs::default_provider();
     CertifiedKey::from_der(chain.clone(), key, &provider)
         .map_err(|error| format!("the key does not fit the first certificate: {error}"))?;
-    let wildcard = host
-        .split_once('.')
-        .map(|(_, parent)| format!("*.{parent}"));
+    let wildcard = skep_proto::route::wildcard_of(host);
     let covers = |name: &String| name == host || Some(name) == wildcard.as_ref();
     if host != DEFAULT_CERTIFICATE && !names(pem.bytes()).iter().any(covers) {
         return Err(format!(

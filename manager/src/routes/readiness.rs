@@ -1,19 +1,31 @@
 //! Decides whether the routes of a deployed service are served. Pure.
 
 use skep_proto::rollout::{Outcome, OutcomeState};
+use skep_proto::route::wildcard_of;
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::certificates;
+use crate::plan::routes::dns::{DnsReport, lack_of_addresses};
 use crate::plan::routes::{ProxyReports, served, validate};
-use crate::state::State;
+use crate::state::{RecordOwner, State};
+
+/// Whether a host waits for its first records. A resolver that is asked too early remembers that it is missing.
+fn lacks_records(state: &State, host: &str) -> bool {
+    let names = &state.published().names;
+    let is_own = |wildcard: String| names.get(&wildcard) == Some(&RecordOwner::Cluster);
+    state.route_settings().dns.wants_records(host)
+        && !names.contains_key(host)
+        && !wildcard_of(host).is_some_and(is_own)
+}
 
 /// The outcome of a deploy whose tasks run, unless its routes are served.
 pub(crate) fn readiness(
     state: &State,
     service: &Service,
     reports: &ProxyReports,
+    dns: &DnsReport,
     now: (ClusterTime, WallTime),
 ) -> Option<Outcome> {
     state.routed().find(|(it, _)| it.id == service.id)?;
@@ -35,11 +47,23 @@ pub(crate) fn readiness(
         if let Some(why) = invalid_users.or_else(|| served.auth_warning(state, route)) {
             return outcome(OutcomeState::Failed, why);
         }
-        let Some(order) = wanted.get(&route.host).filter(|_| route.tls.is_some()) else {
+        if lacks_records(state, &route.host) {
+            let error = dns
+                .records
+                .as_ref()
+                .and_then(|result| result.current_error(state));
+            if let Some(why) = lack_of_addresses(state).as_deref().or(error) {
+                let reason = format!("the tasks run, but {} has no DNS record: {why}", route.host);
+                return outcome(OutcomeState::Failed, reason);
+            }
+            pending = Some(format!("waiting for the DNS records of {}", route.host));
+        }
+        let order = certificates::order_for(&wanted, &route.host);
+        let Some(order) = order.filter(|_| route.tls.is_some()) else {
             continue;
         };
         if order.is_met(state, now.1) {
-            index = index.max(state.certificate(&route.host).map_or(0, |it| it.version));
+            index = index.max(state.certificate(&order.host).map_or(0, |it| it.version));
         } else if let Some(why) = order.obstacle(state, now.0) {
             return outcome(
                 OutcomeState::Failed,

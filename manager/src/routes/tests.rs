@@ -91,3 +91,46 @@ fn only_orders_that_reached_the_ca_count_against_its_limits() {
             .contains("rate limits")
     );
 }
+
+#[test]
+fn hosts_share_their_wildcard_once_it_is_issued() {
+    let (mut world, own) = with_site();
+    world.operate(success(&world, &own));
+    let texts = [
+        ("dns-provider", "exec"),
+        ("dns-domain", "test"),
+        ("wildcard", "*.test"),
+    ];
+    let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
+    let settings = Settings::clone(world.state.route_settings()).with(&texts.into());
+    world.operate(world.state.put_route_settings(settings.unwrap()));
+    let mut preview = spec("preview", "works");
+    let routes = "https://new.test,port=80,tls=acme;https://a.b.test,port=80,tls=acme;https://lan.test,port=80";
+    preview.labels.insert("skep.route".into(), routes.into());
+    world.create(preview);
+
+    let names =
+        |world: &World| Vec::from_iter(wanted(&world.state, &served(&world.state)).into_keys());
+    assert_eq!(
+        names(&world),
+        ["*.test", "a.b.test", "lan.test", "shop.test"]
+    );
+    world.facts.wall = WallTime::from_unix_millis(world.facts.wall.unix_millis() + 59 * DAY_MS);
+    let wildcard = wanted(&world.state, &served(&world.state)).remove("*.test");
+    world.operate(success(&world, &wildcard.unwrap()));
+    assert_eq!(names(&world), ["*.test", "a.b.test", "lan.test"]);
+
+    // Its own certificate serves until it is due.
+    world.elect();
+    world.run(1);
+    assert!(world.state.certificate("shop.test").is_some());
+    world.facts.wall = WallTime::from_unix_millis(world.facts.wall.unix_millis() + 2 * DAY_MS);
+    world.run(1);
+    assert!(world.state.certificate("shop.test").is_none());
+    assert!(
+        world
+            .problems
+            .iter()
+            .all(|problem| problem.key.object != "shop.test")
+    );
+}

@@ -228,6 +228,7 @@ impl Pass<'_> {
             self.state,
             service,
             &observed.proxies,
+            &observed.dns,
             (observed.now, observed.wall),
         ) {
             None => Verdict::Succeeded,

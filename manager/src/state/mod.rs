@@ -84,7 +84,7 @@ pub use object::{Meta, Object};
 pub use patch::ServicePatch;
 pub(crate) use problem::{Problem, ProblemKey, Severity};
 pub(crate) use routes::Expiry;
-pub use routes::{Certificate, Issued, RouteOperation};
+pub use routes::{Certificate, Issued, Published, RecordOwner, RouteOperation};
 pub use serving::NodeCondition;
 pub(crate) use serving::{Cause, Impairment, Serving};
 pub use stacks::StackChange;

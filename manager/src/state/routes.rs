@@ -1,6 +1,7 @@
 //! The settings, certificates and keys for routes, and the index of the services that have routes. Pure.
 
 pub(crate) mod bindings;
+pub(crate) mod dns;
 mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,6 +19,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::{ApplyError, Entry, Operation, State};
 use crate::memo::Memo;
 use bindings::{Bindings, DnsNames, have_same_names};
+pub use dns::{Published, RecordOwner};
 pub use settings::Settings;
 
 /// A change to the records for routes. Each is based on a version, which is 0 for a new record.
@@ -33,6 +35,8 @@ pub enum RouteOperation {
     PutKey(String, u64, Content),
     /// The services that the routes of a service name. The record goes with that service.
     PutBindings(ServiceId, Arc<Bindings>),
+    /// Where visitors are directed.
+    PutPublished(Arc<Published>),
 }
 
 impl From<RouteOperation> for Operation {
@@ -77,6 +81,10 @@ impl Certificate {
                 .get(*at)
                 .is_none_or(|own| own == directory)
         })
+    }
+
+    pub(crate) fn is_from_acme(&self) -> bool {
+        self.source.starts_with("https://")
     }
 
     pub(crate) fn reset_backoff(&mut self) {
@@ -124,6 +132,7 @@ pub(super) struct RouteTables {
     services: OrdMap<ServiceId, Arc<[Route]>>,
     bindings: OrdMap<ServiceId, Arc<Bindings>>,
     dns_names: DnsNames,
+    published: Arc<Published>,
     memos: RouteMemos,
 }
 
@@ -224,6 +233,11 @@ impl State {
     /// Whether a node may have a proxy. The settings are stored before the first one starts.
     pub(crate) fn uses_routes(&self) -> bool {
         self.routes.settings_version > 0
+    }
+
+    /// The log index of their last change.
+    pub(crate) fn route_settings_version(&self) -> u64 {
+        self.routes.settings_version
     }
 
     /// The operation that replaces the settings.
@@ -373,6 +387,11 @@ impl State {
                     self.bindings(*id).map_or(0, |old| old.version),
                 )
             }
+            RouteOperation::PutPublished(published) => (
+                "the published addresses",
+                &mut Arc::make_mut(published).version,
+                self.routes.published.version,
+            ),
             RouteOperation::PutKey(name, version, _) => (
                 "the key",
                 version,
@@ -400,6 +419,7 @@ impl State {
             }
             RouteOperation::PutCertificate(host, it) => drop(tables.certificates.insert(host, it)),
             RouteOperation::PutBindings(id, bindings) => drop(tables.bindings.insert(id, bindings)),
+            RouteOperation::PutPublished(published) => tables.published = published,
             RouteOperation::DeleteCertificate(host, _) => drop(tables.certificates.remove(&host)),
             RouteOperation::PutKey(name, version, it) => {
                 drop(tables.keys.insert(name, (version, it)))
@@ -417,12 +437,14 @@ impl State {
             RouteOperation::PutKey(name.clone(), *version, it.clone())
         });
         let bindings = tables.bindings.iter();
+        let published = (tables.published.version > 0).then(|| tables.published.clone());
         self.certificates()
             .map(|(host, it)| RouteOperation::PutCertificate(host.clone(), it.clone()))
             .chain(keys)
             .chain(
                 bindings.map(|(id, bindings)| RouteOperation::PutBindings(*id, bindings.clone())),
             )
+            .chain(published.map(RouteOperation::PutPublished))
             .chain(settings)
     }
 }

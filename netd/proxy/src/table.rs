@@ -58,10 +58,6 @@ pub(crate) struct Entry {
     pub rate_limit: Option<Arc<RateLimit>>,
 }
 
-fn wildcard(host: &str) -> Option<String> {
-    Some(format!("*.{}", host.split_once('.')?.1))
-}
-
 impl Entry {
     /// The backends to which it sends requests, with those for authentication and error pages.
     pub fn balancers(&self) -> impl Iterator<Item = &Arc<Balancer>> {
@@ -173,7 +169,7 @@ impl Table {
                 )
             })
         };
-        of(host).or_else(|| of(&wildcard(host)?))
+        of(host).or_else(|| of(&skep_proto::route::wildcard_of(host)?))
     }
 }
 
@@ -212,7 +208,8 @@ impl ResolvesServerCert for Resolver {
         let all = &table.certificates;
         let own = hello.server_name().and_then(|host| {
             let host = host.trim_end_matches('.');
-            all.get(host).or_else(|| all.get(&wildcard(host)?))
+            all.get(host)
+                .or_else(|| all.get(&skep_proto::route::wildcard_of(host)?))
         });
         let found = own.or_else(|| all.get(DEFAULT_CERTIFICATE))?;
         found.parsed.get_or_init(|| found.parse()).clone()

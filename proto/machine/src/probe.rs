@@ -1,5 +1,7 @@
 //! Probes a service repeatedly during a drill. Any outcome other than a good response counts as a lost request.
 
+mod site;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
@@ -9,9 +11,11 @@ use std::time::{Duration, Instant};
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
 use skep_proto::wire;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_stream::wrappers::IntervalStream;
+
+pub use site::Visitor;
 
 /// Maximum requests per second to one target.
 pub const MAX_RATE: u32 = 200;
@@ -53,42 +57,49 @@ pub struct ProbeTiming {
 
 impl ProbeEndpoint {
     /// Sends probes while the stream is polled, and yields each result as it completes.
-    pub fn ask_again_and_again(
-        &self,
-        ProbeTiming { rate, within }: ProbeTiming,
-    ) -> impl Stream<Item = wire::Probed> {
-        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, MAX_RATE));
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        let in_flight = Arc::new(Mutex::new(BTreeMap::new()));
-        let requests = IntervalStream::new(ticks)
-            .enumerate()
-            .map(move |(number, _)| {
-                let (in_flight, begin) = (Arc::clone(&in_flight), Instant::now());
-                let admitted = {
-                    let mut all = in_flight.lock();
-                    all.len() < MAX_IN_FLIGHT && all.insert(number, begin).is_none()
-                };
-                async move {
-                    let error = match admitted {
-                        true => match tokio::time::timeout(within, ask(self)).await {
-                            Ok(answered) => answered.err().map(|error| error.to_string()),
-                            Err(_) => Some(format!("no answer within {within:?}")),
-                        },
-                        false => Some(format!(
-                            "not sent: {MAX_IN_FLIGHT} requests are still unanswered"
-                        )),
-                    };
-                    let mut all = in_flight.lock();
-                    all.remove(&number);
-                    wire::Probed {
-                        took_ms: millis_since(&begin),
-                        error,
-                        oldest_pending_ms: Some(all.values().next().map_or(0, millis_since)),
-                    }
-                }
-            });
-        requests.buffer_unordered(MAX_IN_FLIGHT + 1)
+    pub fn ask_again_and_again(&self, timing: ProbeTiming) -> impl Stream<Item = wire::Probed> {
+        repeat(timing, move || async move {
+            exchange(TcpStream::connect(self.address).await?, self).await
+        })
     }
+}
+
+fn repeat<F: Future<Output = Result<(), ProbeError>>>(
+    ProbeTiming { rate, within }: ProbeTiming,
+    ask: impl Fn() -> F,
+) -> impl Stream<Item = wire::Probed> {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate.clamp(1, MAX_RATE));
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let in_flight = Arc::new(Mutex::new(BTreeMap::new()));
+    let requests = IntervalStream::new(ticks)
+        .enumerate()
+        .map(move |(number, _)| {
+            let (in_flight, begin) = (Arc::clone(&in_flight), Instant::now());
+            let admitted = {
+                let mut all = in_flight.lock();
+                all.len() < MAX_IN_FLIGHT && all.insert(number, begin).is_none()
+            };
+            let request = ask();
+            async move {
+                let error = match admitted {
+                    true => match tokio::time::timeout(within, request).await {
+                        Ok(answered) => answered.err().map(|error| error.to_string()),
+                        Err(_) => Some(format!("no answer within {within:?}")),
+                    },
+                    false => Some(format!(
+                        "not sent: {MAX_IN_FLIGHT} requests are still unanswered"
+                    )),
+                };
+                let mut all = in_flight.lock();
+                all.remove(&number);
+                wire::Probed {
+                    took_ms: millis_since(&begin),
+                    error,
+                    oldest_pending_ms: Some(all.values().next().map_or(0, millis_since)),
+                }
+            }
+        });
+    requests.buffer_unordered(MAX_IN_FLIGHT + 1)
 }
 
 fn millis_since(begin: &Instant) -> u64 {
@@ -117,8 +128,10 @@ impl From<std::io::Error> for ProbeError {
     }
 }
 
-async fn ask(endpoint: &ProbeEndpoint) -> Result<(), ProbeError> {
-    let mut stream = TcpStream::connect(endpoint.address).await?;
+async fn exchange(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    endpoint: &ProbeEndpoint,
+) -> Result<(), ProbeError> {
     let ProbeKind::Http(path) = &endpoint.how else {
         return Ok(());
     };
@@ -130,7 +143,11 @@ async fn ask(endpoint: &ProbeEndpoint) -> Result<(), ProbeError> {
     let mut response = Vec::new();
     let mut part = [0; 8 << 10];
     while response.len() < MAX_RESPONSE {
-        let length = stream.read(&mut part).await?;
+        let length = match stream.read(&mut part).await {
+            // Many servers end TLS without saying so.
+            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => 0,
+            read => read?,
+        };
         response.extend_from_slice(part.get(..length).unwrap_or_default());
         if length == 0 || is_complete(&response) {
             break;

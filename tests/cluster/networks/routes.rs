@@ -1,6 +1,7 @@
 //! Routes on real daemons. The CA is Debian's pebble, in the lab's machine `outside`.
 
 mod client;
+mod dns;
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -50,8 +51,9 @@ fn plain(cluster: &Cluster, (node, port): (&str, u16), line: &str, body: &str) -
     response
 }
 
-/// Starts the CA and its resolver, which end with the lab, and makes it the cluster's directory. Returns its root.
-fn start_pebble(cluster: &Cluster) -> String {
+/// Starts the CA, which ends with the lab, and makes it the cluster's directory. Returns its root.
+/// Without a `resolver` it has its own; see [`resolve_to`].
+fn start_pebble(cluster: &Cluster, resolver: Option<&str>) -> String {
     let address = cluster.lab.address("outside").unwrap().to_string();
     let (certificate, key) = self_signed(&[&address, "ca.test"]);
     let config = json!({"pebble": {
@@ -69,8 +71,9 @@ fn start_pebble(cluster: &Cluster) -> String {
     let script = "command -v pebble; exec </dev/null >/run/pebble.log 2>&1
         export PEBBLE_VA_NOSLEEP=1 PEBBLE_WFE_NONCEREJECT=0 PEBBLE_AUTHZREUSE=0
         setsid -f pebble-challtestsrv -http01= -https01= -tlsalpn01= -defaultIPv6=
-        setsid -f pebble -config /run/pebble.json -dnsserver 127.0.0.1:8053";
-    cluster.shell("outside", script);
+        setsid -f pebble -config /run/pebble.json -dnsserver";
+    let resolver = resolver.unwrap_or("127.0.0.1:8053");
+    cluster.shell("outside", &format!("{script} {resolver}"));
     cluster.until("the CA listens", || {
         [8055, 14000]
             .iter()
@@ -99,7 +102,7 @@ fn acme_certificates_and_requests_survive_updates_and_the_loss_of_the_leader() {
     let cluster = Cluster::up(SKEP, 3, 0);
     // A loaded machine must not make a node count as lost.
     cluster.skep_ok(ON, "swarm update --down-after 30s");
-    let root = start_pebble(&cluster);
+    let root = start_pebble(&cluster, None);
     let client = |node: &str, host| Client::new(&cluster, (node, 443), host, &root);
     let create = |name: &str, replicas: u32| {
         format!(

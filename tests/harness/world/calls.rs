@@ -28,7 +28,12 @@ impl World {
                 Call::Pull(pull) => self.pull(number, *pull),
                 Call::Volumes(node, request) => self.serve_volumes(number, *node, request),
                 Call::Move(record, step) => self.serve_move(number, leader, record, *step),
-                Call::BuildProxyTable | Call::CheckRenewals => None,
+                Call::BuildProxyTable
+                | Call::CheckRenewals
+                | Call::CleanChallenges
+                | Call::ResolveHosts => None,
+                Call::SyncRecords(_, target) => self.sync_records(number, target),
+                Call::MoveAddress { holder, .. } => self.move_address(number, *holder),
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),
                 Call::SyncProxy(node) => self.sync_proxy(number, leader, *node),
                 Call::Certificate(..) => self.issue_certificate(number),

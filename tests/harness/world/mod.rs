@@ -38,6 +38,7 @@ pub mod stacks;
 pub mod stops;
 mod user;
 pub mod versions;
+mod visitors;
 mod volumes;
 mod writers;
 
@@ -251,6 +252,10 @@ fn first_entry(seed: u64) -> LogEntry {
     for number in 1..=MACHINES {
         let mut node = builders::node(number);
         node.description.level = level_for(number.into());
+        let public = format!("203.0.113.{number}");
+        node.spec
+            .labels
+            .insert("skep.public-address".into(), public);
         changes.push(Change::PutNode(Arc::new(node)));
     }
     let entry = Entry {

@@ -25,7 +25,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::calls::Response;
 use super::leader::Leader;
 use super::rng::Rng;
-use super::{World, volumes};
+use super::{World, visitors, volumes};
 use crate::builders;
 use crate::check::InvariantViolation;
 
@@ -40,6 +40,8 @@ pub enum RoutingBug {
     HidesRequests,
     /// The time for the next attempt is not stored.
     ForgetsBackoff,
+    /// The DNS provider reports success, and keeps the first records.
+    KeepsRecords,
 }
 
 /// How often things happened in a world.
@@ -51,6 +53,8 @@ pub struct RoutingSummary {
     pub renewals: usize,
     /// Entries after which an update had failed on its error rate.
     pub failed_updates: usize,
+    /// Changes of the records or of the floating address, after the first.
+    pub redirections: usize,
 }
 
 #[derive(Default)]
@@ -60,6 +64,7 @@ pub(super) struct Routing {
     /// The number of orders for each host, and when the last began unless it has succeeded.
     orders: BTreeMap<String, (usize, Option<ClusterTime>)>,
     summary: RoutingSummary,
+    pub(super) outside: visitors::Outside,
 }
 
 #[derive(Default)]
@@ -80,7 +85,10 @@ pub fn simulate_with_routes(
 ) -> Result<RoutingSummary, Vec<InvariantViolation>> {
     let mut world = World::with_routes(seed, bug);
     world.simulate()?;
-    Ok(world.routing.summary)
+    Ok(RoutingSummary {
+        redirections: world.routing.outside.changes.saturating_sub(1),
+        ..world.routing.summary
+    })
 }
 
 /// The first settings of a cluster, with ACME on.
@@ -88,9 +96,15 @@ pub fn simulate_with_routes(
 /// # Panics
 /// If they are refused.
 pub fn enable_acme() -> Operation {
+    acme_with(&[])
+}
+
+fn acme_with(others: &[(&str, &str)]) -> Operation {
     let changes = [("acme", "on"), ("acme-directory", "https://ca.test")]
-        .map(|(name, text)| (name.into(), text.into()));
-    let settings = skep_manager::routes::Settings::default().with(&changes.into());
+        .iter()
+        .chain(others);
+    let changes = changes.map(|(name, text)| ((*name).into(), (*text).into()));
+    let settings = skep_manager::routes::Settings::default().with(&changes.collect());
     RouteOperation::PutSettings(0, Arc::new(settings.unwrap())).into()
 }
 
@@ -119,10 +133,14 @@ impl World {
     pub(super) fn with_routes(seed: u64, bug: Option<RoutingBug>) -> Self {
         let mut world = Self::new(seed, None);
         (world.user.routes, world.routing.bug) = (true, bug);
+        world.routing.outside.ignores_changes = bug == Some(RoutingBug::KeepsRecords);
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
         world.begin_with_entry(LogEntry::new(
             Entry::default(),
-            vec![VolumeOperation::SetOnLoss(None).into(), enable_acme()],
+            vec![
+                VolumeOperation::SetOnLoss(None).into(),
+                acme_with(visitors::settings(seed)),
+            ],
         ));
         world
     }

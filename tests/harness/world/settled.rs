@@ -100,7 +100,11 @@ impl World {
             .as_ref()
             .map_or(Ok(()), |it| it.losses_have_events(&state));
         named(checks)
-            .chain(named([(20, losses), (29, self.copies_are_back(&state))]))
+            .chain(named([
+                (20, losses),
+                (29, self.copies_are_back(&state)),
+                (45, self.visitors_are_served(&state)),
+            ]))
             .collect()
     }
 }

@@ -131,14 +131,19 @@ fn warn(warnings: &[String]) {
     }
 }
 
+/// Replaces the path in a flag with the file's text. An empty value stays.
+fn file_text(flag: &str, path: Option<String>) -> anyhow::Result<Option<String>> {
+    match path {
+        Some(path) if !path.is_empty() => input::text_file(path.as_ref(), INPUT_FILE)
+            .map(Some)
+            .with_context(|| format!("--{flag}: cannot read {path}")),
+        unread => Ok(unread),
+    }
+}
+
 fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
-    let root = match args.acme_root {
-        Some(path) if !path.is_empty() => Some(
-            input::text_file(path.as_ref(), INPUT_FILE)
-                .with_context(|| format!("--acme-root: cannot read {path}"))?,
-        ),
-        unread => unread,
-    };
+    let root = file_text("acme-root", args.acme_root)?;
+    let credentials = file_text("dns-credentials", args.dns_credentials)?;
     let joined = |list: Option<Vec<String>>| list.map(|it| it.join(SEPARATOR));
     // The values of these may hold the separator.
     let lines = |list: Option<Vec<String>>| list.map(|it| it.join("\n"));
@@ -159,6 +164,16 @@ fn changes(args: ConfigArgs) -> anyhow::Result<BTreeMap<String, String>> {
         ("acme-directory", args.acme_directory),
         ("acme-email", args.acme_email),
         ("acme-root", root),
+        ("dns-provider", args.dns_provider),
+        ("dns-credentials", credentials),
+        ("dns-domain", joined(args.dns_domain)),
+        ("wildcard", joined(args.wildcard)),
+        ("dns-records", args.dns_records),
+        ("dns-ttl", args.dns_ttl),
+        ("dns-resolver", args.dns_resolver),
+        ("dns-paused", args.dns_paused),
+        ("floating-address", joined(args.floating_address)),
+        ("floating-hook", args.floating_hook),
         ("traefik-http", joined(args.traefik_http)),
         ("traefik-https", joined(args.traefik_https)),
         (

@@ -48,6 +48,8 @@ pub struct Probe {
     pub how: ProbeKind,
     /// A service or host name; `None` means every node that is not cut off.
     pub host: Option<String>,
+    /// Whether the requests use TLS.
+    pub is_tls: bool,
     /// The port.
     pub port: u16,
 }

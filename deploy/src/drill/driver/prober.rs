@@ -81,7 +81,13 @@ pub async fn probe_all(
 
 impl Prober {
     async fn here(self) {
-        let mut results = pin!(self.target.endpoint.ask_again_and_again(self.timing));
+        let endpoint = &self.target.endpoint;
+        let mut results = pin!(match &self.target.visitor {
+            Some(visitor) => visitor
+                .visit_again_and_again(endpoint, self.timing)
+                .left_stream(),
+            None => endpoint.ask_again_and_again(self.timing).right_stream(),
+        });
         while let Some(result) = results.next().await {
             self.report(result).await;
         }

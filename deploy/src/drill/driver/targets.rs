@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 
 use anyhow::Context;
-use skep_client::{Client, Code, RpcError};
-use skep_machine::probe::{ProbeEndpoint, ProbeKind};
+use skep_client::{Client, Code, RpcError, rpc};
+use skep_machine::probe::{ProbeEndpoint, ProbeKind, Visitor};
 use skep_proto::drill::DrillKind;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Node, NodeState};
@@ -26,7 +27,7 @@ const PROBING_NODES: usize = 3;
 const MAX_NODE_PROBED_PORTS: usize = 8;
 
 /// An address to probe.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone)]
 pub struct Target {
     /// The display name.
     pub name: String,
@@ -34,6 +35,8 @@ pub struct Target {
     pub endpoint: ProbeEndpoint,
     /// Where the requests are sent from.
     pub source: ProbeSource,
+    /// Set for a host name, whose address may change during the drill.
+    pub visitor: Option<Arc<Visitor>>,
 }
 
 /// The sender of probe requests.
@@ -100,6 +103,7 @@ impl TargetSelector<'_> {
                     host,
                 },
                 source: ProbeSource::Driver,
+                visitor: None,
             })
         });
         published.collect()
@@ -115,7 +119,7 @@ impl TargetSelector<'_> {
                 .collect());
         };
         match query::service(client, host).await {
-            Ok(service) if service.spec.name == *host => {
+            Ok(service) if service.spec.name == *host && !probe.is_tls => {
                 return self.inside(probe, &service, &running(client).await?);
             }
             Err(error)
@@ -126,14 +130,10 @@ impl TargetSelector<'_> {
             }
             _ => {}
         }
-        let found = tokio::net::lookup_host((host.as_str(), probe.port)).await;
-        let found = found.ok().and_then(|mut found| found.next());
-        let address = found.ok_or_else(|| {
-            refused(format!(
-                "{host} is neither a service nor a resolvable host name"
-            ))
-        })?;
-        Ok(vec![new_target(probe, host, address.ip())])
+        match host.parse() {
+            Ok(address) if !probe.is_tls => Ok(vec![new_target(probe, host, address)]),
+            _ => Ok(vec![site(client, probe, host).await?]),
+        }
     }
 
     /// Returns targets for a service's VIP, probed from one of `tasks` on each of several nodes.
@@ -178,11 +178,14 @@ impl TargetSelector<'_> {
             .take(PROBING_NODES)
             .map(|(node, next)| (node.address, *next))
             .collect();
-        let again = targets.iter().filter_map(|target| {
-            let at = target.endpoint.address.ip();
-            let node = next.get(&at).filter(|node| node.address != at)?;
-            Some(target.clone().by(node, ProbeSource::Node(node.id)))
-        });
+        let again = targets
+            .iter()
+            .filter(|target| target.visitor.is_none())
+            .filter_map(|target| {
+                let at = target.endpoint.address.ip();
+                let node = next.get(&at).filter(|node| node.address != at)?;
+                Some(target.clone().by(node, ProbeSource::Node(node.id)))
+            });
         again.take(PROBING_NODES * MAX_NODE_PROBED_PORTS).collect()
     }
 
@@ -213,6 +216,24 @@ impl Target {
     }
 }
 
+/// Returns the target for a public name. It uses the cluster's `dns-resolver`, and trusts its internal CA.
+async fn site(client: &Client, probe: &Probe, host: &str) -> anyhow::Result<Target> {
+    let routes: wire::ListRoutesResponse = client.query(rpc::LIST_ROUTES).await?;
+    let resolver = routes.settings.get("dns-resolver");
+    let resolver = resolver.and_then(|text| skep_proto::route::resolver(text));
+    let visitor = Visitor::new(resolver, probe.is_tls.then_some(&routes.internal_ca))?;
+    let addresses = visitor.resolve(host).await;
+    let addresses = addresses.map_err(|_| {
+        refused(format!(
+            "{host} is neither a service nor a resolvable host name"
+        ))
+    })?;
+    Ok(Target {
+        visitor: Some(Arc::new(visitor)),
+        ..new_target(probe, host, addresses[0])
+    })
+}
+
 fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
     let address = SocketAddr::new(address, probe.port);
     let shown = match host.parse::<IpAddr>() {
@@ -222,6 +243,7 @@ fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
     Target {
         name: match &probe.how {
             ProbeKind::Tcp => format!("tcp://{shown}"),
+            ProbeKind::Http(path) if probe.is_tls => format!("https://{shown}{path}"),
             ProbeKind::Http(path) => format!("http://{shown}{path}"),
         },
         endpoint: ProbeEndpoint {
@@ -230,6 +252,7 @@ fn new_target(probe: &Probe, host: &str, address: IpAddr) -> Target {
             host: host.to_owned(),
         },
         source: ProbeSource::Driver,
+        visitor: None,
     }
 }
 

@@ -50,6 +50,26 @@ impl Review<'_> {
         }
     }
 
+    /// The withdrawal starts with the turn, so only that waits for it.
+    pub(super) fn visitors(&mut self) {
+        let own = self
+            .state
+            .departure()
+            .filter(|turn| turn.node == self.node.id);
+        let Some(turn) = own.filter(|_| self.state.route_settings().dns.directs_visitors()) else {
+            return;
+        };
+        let withdrawal = self.state.published().withdrawal;
+        let text = match withdrawal.filter(|withdrawal| withdrawal.is_for(turn)) {
+            None => "its visitors are being directed to other nodes; skep status lists an error",
+            Some(known) if known.ends > self.facts.conditions.now => {
+                "resolvers may still send visitors to it, until the TTL has passed"
+            }
+            Some(_) => return,
+        };
+        self.add(Kind::Visitors, Effect::Wait, text.to_owned());
+    }
+
     /// A drain needs no turn, but hands no task over to a node that is about to stop.
     pub(super) fn rebooting_target(&mut self) {
         if let Some(other) = self

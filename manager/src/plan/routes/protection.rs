@@ -45,7 +45,7 @@ pub(super) fn weaker_over_http<'a>(
             let covering = covering.filter(|route| plain.exact || !route.exact);
             covering.max_by_key(|route| route.prefix().len())
         };
-        let of_wildcard = || of_host(&format!("*.{}", plain.host.split_once('.')?.1));
+        let of_wildcard = || of_host(&skep_proto::route::wildcard_of(&plain.host)?);
         let other = of_host(&plain.host).or_else(of_wildcard);
         if other.is_some_and(|other| !is_kept(other, plain)) {
             weaker.insert(plain.url());

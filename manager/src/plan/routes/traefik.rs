@@ -2,6 +2,7 @@
 //!
 //! A service is served whole or not at all: without its router for `/admin`, the one for `/` would get those requests.
 
+mod certificates;
 mod entrypoints;
 mod error_page;
 mod headers;
@@ -20,8 +21,8 @@ use skep_proto::spec::ServiceSpec;
 
 use crate::state::State;
 use crate::state::routes::Settings;
+pub(crate) use certificates::dns_advice;
 use entrypoints::Entrance;
-pub(crate) use entrypoints::with_options;
 use middleware::{Chain, Definitions};
 pub(super) use unserved::guarded_paths;
 
@@ -35,6 +36,11 @@ const SERVICES: &str = "traefik.http.services.";
 pub(super) const TO_HTTPS: &str = "permanent-redirect=^http://([^/:]+)[^/]* https://${1}";
 /// A route needs a port or a redirect. This one matches no URL, so the requests get 404 and no wider route has them.
 const NO_TASKS: &str = "redirect=^$ /";
+
+/// Returns changes of the settings, with what Traefik's own configuration adds to them.
+pub(crate) fn with_options(state: &State, changes: &Labels) -> Labels {
+    certificates::with_wildcards(state, entrypoints::with_options(state, changes))
+}
 
 /// A route with the priority of its router.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -69,6 +69,14 @@ pub(crate) fn check_service(
     check_proxies(state, &spec.name)?;
     let own = labelled(spec);
     for route in &own {
+        let is_wildcard_order =
+            route.host.starts_with('*') && route.tls == Some(route::Issuer::Acme);
+        if is_wildcard_order && state.route_settings().dns.provider.is_none() {
+            return Err(format!(
+                "a certificate for {} needs a DNS provider; see: skep route config --help, or add cert=SECRET or tls=internal",
+                route.host
+            ));
+        }
         if let Some(name) = missing_secret(state, route) {
             return Err(format!(
                 "{} needs the secret {name:?}, which does not exist",

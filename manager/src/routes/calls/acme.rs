@@ -1,4 +1,4 @@
-//! Orders a certificate from an ACME directory, with the HTTP-01 challenge.
+//! Orders a certificate from an ACME directory, with the challenge HTTP-01 or DNS-01.
 
 #[cfg(test)]
 mod tests;
@@ -6,7 +6,7 @@ mod tests;
 use std::error::Error as StdError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -17,7 +17,6 @@ use instant_acme::{
     RetryPolicy,
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
-use rustls::{ClientConfig, RootCertStore};
 use skep_proto::file::Content;
 use tokio::time::timeout;
 
@@ -26,8 +25,10 @@ use super::orders::{self, OpenOrder};
 use super::renewal::certificate_id;
 use crate::decision::OrderError;
 use crate::raft_store::wall_time;
+use crate::routes::dns::challenges::DnsChallenge;
 use crate::routes::{ProxyReport, Settings, pem};
 use crate::state::RouteOperation;
+use crate::web::{self, retry_after};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const POLLING: RetryPolicy = RetryPolicy::new()
@@ -51,6 +52,7 @@ pub(super) struct Acme<'a> {
     settings: Arc<Settings>,
     http: Http,
     tokens: Vec<String>,
+    dns: Option<DnsChallenge<'a>>,
 }
 
 /// Returns `None` only if the CA says that the order is over, because a new one counts against its limits.
@@ -79,15 +81,18 @@ impl<'a> Acme<'a> {
     /// Returns the chain and the key in PEM.
     pub async fn order(calls: &'a RouteCalls, host: &str) -> Result<Content, OrderError> {
         let settings = calls.store.stale().route_settings().clone();
-        let http = Http::new(&settings).map_err(|error| OrderError {
+        let before_order = |reason: String| OrderError {
             has_ordered: false,
-            ..reason(&error).into()
-        })?;
+            ..reason.into()
+        };
+        let http = Http::new(&settings).map_err(|error| before_order(reason(&error)))?;
+        let dns = DnsChallenge::choose(calls, host).await;
         let mut acme = Self {
             calls,
             settings,
             http,
             tokens: Vec::new(),
+            dns: dns.map_err(|error| before_order(error.to_string()))?,
         };
         let mut retries = 0..NONCE_RETRIES;
         let result = loop {
@@ -175,10 +180,21 @@ impl<'a> Acme<'a> {
             if authorization.status != AuthorizationStatus::Pending {
                 continue;
             }
-            let challenge = authorization.challenge(ChallengeType::Http01);
-            let mut challenge = challenge.ok_or(Error::Unsupported("the HTTP-01 challenge"))?;
-            self.publish(&challenge.token, challenge.key_authorization().as_str())
-                .await;
+            let (kind, name) = match self.dns {
+                Some(_) => (ChallengeType::Dns01, "the DNS-01 challenge"),
+                None => (ChallengeType::Http01, "the HTTP-01 challenge"),
+            };
+            let mut challenge = authorization
+                .challenge(kind)
+                .ok_or(Error::Unsupported(name))?;
+            let response = challenge.key_authorization();
+            match &mut self.dns {
+                Some(dns) => dns
+                    .publish(response.as_str(), response.dns_value())
+                    .await
+                    .map_err(other)?,
+                None => self.publish(&challenge.token, response.as_str()).await,
+            }
             // The CA may hand out the order of an earlier leader again.
             if challenge.status == instant_acme::ChallengeStatus::Pending {
                 challenge.set_ready().await?;
@@ -341,21 +357,13 @@ pub(super) struct Http {
 
 impl Http {
     pub fn new(settings: &Settings) -> Result<Self, Error> {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(if settings.roots.is_empty() {
+        let roots = if settings.roots.is_empty() {
             rustls_native_certs::load_native_certs().certs
         } else {
             settings.roots.clone()
-        });
-        let tls = ClientConfig::builder_with_provider(Arc::new(
-            rustls::crypto::aws_lc_rs::default_provider(),
-        ))
-        .with_safe_default_protocol_versions()
-        .map_err(other)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-        let client = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
+        };
+        let client = web::trusting(roots)
+            .map_err(other)?
             .https_only(true)
             // RFC 8555, section 6.1, asks for the names of the program and of its HTTP library.
             .user_agent(concat!("skep/", env!("CARGO_PKG_VERSION"), " reqwest"))
@@ -411,15 +419,4 @@ impl HttpClient for Http {
                 .into())
         })
     }
-}
-
-fn retry_after(headers: &http::HeaderMap) -> Option<u64> {
-    let text = headers.get(http::header::RETRY_AFTER)?.to_str().ok()?;
-    let until_date = || {
-        httpdate::parse_http_date(text)
-            .ok()?
-            .duration_since(SystemTime::now())
-            .ok()
-    };
-    text.parse().ok().or_else(|| Some(until_date()?.as_secs()))
 }

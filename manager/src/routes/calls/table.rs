@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::Content;
 use skep_proto::ids::TaskId;
-use skep_proto::route::{DEFAULT_CERTIFICATE, Route};
+use skep_proto::route::{DEFAULT_CERTIFICATE, Issuer, Route, wildcard_of};
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::wire;
@@ -78,14 +78,7 @@ impl Table {
                 expects_backends: tasks.expects_backends,
             };
             self.routes.insert(route.url(), entry);
-            if let Some(issued) = route
-                .tls
-                .as_ref()
-                .and_then(|_| state.certificate(&route.host)?.issued.as_ref())
-            {
-                self.certificates
-                    .insert(route.host.clone(), issued.pem.clone());
-            }
+            self.certificates.extend(certificate(state, route));
         }
         for route in &served.blocked {
             let without_tasks = || wire::ProxyRoute {
@@ -110,6 +103,20 @@ impl Table {
         }
         change
     }
+}
+
+/// Returns the certificate of a route with its name. A host without its own gets that of its wildcard.
+fn certificate(state: &State, route: &Route) -> Option<(String, Content)> {
+    let issuer = route.tls.as_ref()?;
+    let named = |name: String| {
+        let pem = state.certificate(&name)?.issued.as_ref()?.pem.clone();
+        Some((name, pem))
+    };
+    named(route.host.clone()).or_else(|| {
+        let wildcard = wildcard_of(&route.host)?;
+        let is_shared = *issuer == Issuer::Acme && state.certificate(&wildcard)?.is_from_acme();
+        named(wildcard).filter(|_| is_shared)
+    })
 }
 
 /// Returns the whole table that the proxies get for a state.

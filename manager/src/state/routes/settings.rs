@@ -11,6 +11,8 @@ use skep_proto::option::SEPARATOR;
 use skep_proto::route;
 use skep_proto::spec::LogDriver;
 
+use super::dns::DnsSettings;
+
 const DEFAULTS: [(&str, &str); 10] = [
     ("http-port", "80"),
     ("https-port", "443"),
@@ -45,9 +47,11 @@ const LATER: [&str; 14] = [
     "traefik-skip-error-pages",
 ];
 
-/// Those of `LATER` that are `on` or `off`. They are stored only while they are on.
-const SWITCHES: [&str; 3] = [
+/// The settings that are `on` or `off`, and are stored only while they are on.
+const SWITCHES: [&str; 5] = [
     "access-log",
+    "dns-paused",
+    "dns-records",
     "traefik-exposed-by-default",
     "traefik-skip-error-pages",
 ];
@@ -92,6 +96,7 @@ pub struct Settings {
     /// The load balancers that send the PROXY protocol.
     pub(crate) proxy_protocol: Vec<IpNet>,
     pub(crate) log_options: BTreeMap<String, String>,
+    pub(crate) dns: DnsSettings,
 }
 
 impl Default for Settings {
@@ -112,6 +117,7 @@ impl Default for Settings {
             middlewares: BTreeMap::new(),
             proxy_protocol: Vec::new(),
             log_options: BTreeMap::new(),
+            dns: DnsSettings::default(),
         };
         for (name, text) in DEFAULTS {
             // A test shows that they are valid.
@@ -142,6 +148,7 @@ impl Settings {
             ));
         }
         self.check_later()?;
+        self.dns.check()?;
         Ok(self)
     }
 
@@ -187,6 +194,9 @@ impl Settings {
             _ if SWITCHES.contains(&name) && !matches!(text, "" | "on" | "off") => {
                 return Err(format!("expected on or off, not {text:?}"));
             }
+            _ if DnsSettings::NAMES.contains(&name) => {
+                self.dns.set(name, text, &Vec::from_iter(items))?;
+            }
             "health-path" if !text.is_empty() && !is_path => {
                 return Err(format!("expected a path such as /healthz, not {text:?}"));
             }
@@ -215,7 +225,7 @@ impl Settings {
     }
 
     fn set(&mut self, name: &str, text: &str) -> Result<(), String> {
-        if LATER.contains(&name) {
+        if LATER.contains(&name) || DnsSettings::NAMES.contains(&name) {
             return self.set_later(name, text);
         }
         let expected = |what| format!("expected {what}, not {text:?}");
@@ -279,7 +289,8 @@ impl Settings {
 
     /// All settings, with those that are not stored.
     pub(crate) fn shown(&self, with_secrets: bool) -> BTreeMap<String, String> {
-        let mut all = BTreeMap::from(LATER.map(|name| (name.to_owned(), String::new())));
+        let unset = LATER.into_iter().chain(DnsSettings::NAMES);
+        let mut all = BTreeMap::from_iter(unset.map(|name| (name.to_owned(), String::new())));
         all.extend(SWITCHES.map(|name| (name.to_owned(), "off".to_owned())));
         all.extend(self.texts.clone());
         if !with_secrets {
@@ -390,6 +401,16 @@ mod tests {
             ("access-log-driver", "json-file"),
             ("access-log-opt", "tag=a"),
             ("acme-eab-kid", "a"),
+            ("dns-domain", "example.com"),
+            ("dns-provider", "route53"),
+            ("dns-provider", "cloudflare"),
+            ("dns-records", "on"),
+            ("dns-resolver", "ns.example.com"),
+            ("dns-ttl", "0"),
+            ("dns-ttl", "3600"),
+            ("floating-address", "192.0.2.1"),
+            ("floating-hook", "hook.sh"),
+            ("wildcard", "*.example.com"),
             ("health-path", "healthz"),
             ("proxy-protocol", "lb"),
             ("traefik-default-entrypoint", "web"),

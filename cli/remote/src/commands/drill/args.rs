@@ -99,7 +99,7 @@ pub struct MeasureArgs {
     /// Fail the drill if more requests are lost [default: no limit].
     #[arg(long, value_name = "NUMBER")]
     pub max_lost: Option<u64>,
-    /// Send requests to http://HOST:PORT/PATH or tcp://HOST:PORT during the drill. An empty HOST means every node that
+    /// Send requests to http[s]://HOST:PORT/PATH or tcp://HOST:PORT during the drill. An empty HOST means every node that
     /// is not cut off; a service name means its VIP, from tasks on up to three nodes [default: TCP connections to the
     /// published ports of the affected services].
     #[arg(long, value_name = "URL", value_parser = crate::commands::drill::probe::read)]

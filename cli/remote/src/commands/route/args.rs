@@ -106,6 +106,36 @@ pub(crate) struct ConfigArgs {
     /// Secret with the HMAC key for external account binding.
     #[arg(long, value_name = "SECRET")]
     pub acme_eab_secret: Option<String>,
+    /// Change DNS records through cloudflare, rfc2136, exec or httpreq.
+    #[arg(long, value_name = "NAME")]
+    pub dns_provider: Option<String>,
+    /// File with the provider's variables, as NAME=VALUE. They stay on the managers.
+    #[arg(long, value_name = "FILE")]
+    pub dns_credentials: Option<String>,
+    /// Use the provider for this domain and the names below it.
+    #[arg(long, value_name = "DOMAIN", value_delimiter = ',')]
+    pub dns_domain: Option<Vec<String>>,
+    /// Keep a certificate for *.DOMAIN, which the routes below it share.
+    #[arg(long, value_name = "*.DOMAIN", value_delimiter = ',')]
+    pub wildcard: Option<Vec<String>>,
+    /// Keep the A and AAAA records of routed hosts on the nodes that serve (default off).
+    #[arg(long, value_name = "on|off")]
+    pub dns_records: Option<String>,
+    /// TTL of the records that skep writes (default 60).
+    #[arg(long, value_name = "SECONDS")]
+    pub dns_ttl: Option<String>,
+    /// Look up public names at this resolver, instead of the leader's own.
+    #[arg(long, value_name = "ADDRESS")]
+    pub dns_resolver: Option<String>,
+    /// Change no record and move no floating address; a restore turns this on.
+    #[arg(long, value_name = "on|off")]
+    pub dns_paused: Option<String>,
+    /// Keep this address on one node that serves.
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    pub floating_address: Option<Vec<String>>,
+    /// Program on every manager that moves a floating address: PATH ADDRESS NODE GENERATION.
+    #[arg(long, value_name = "PATH")]
+    pub floating_hook: Option<String>,
     /// Serve the routers in Traefik's labels that use this entrypoint, over HTTP.
     #[arg(long, value_name = "ENTRYPOINT", value_delimiter = ',')]
     pub traefik_http: Option<Vec<String>>,

@@ -28,7 +28,7 @@ const FILE_NAMES: [&str; 4] = [
 ];
 
 /// Returns Traefik's options in the arguments and variables of a service, with their names in lower case.
-fn options_of(spec: &ServiceSpec) -> Vec<(String, &str)> {
+pub(super) fn options_of(spec: &ServiceSpec) -> Vec<(String, &str)> {
     let container = &spec.task.container;
     // The whole command may be one argument of a shell.
     let words = container.entrypoint.iter().chain(&container.args);
@@ -86,7 +86,7 @@ fn restricts(option: &str, value: &str) -> bool {
 
 /// Returns `changes` with the options that Traefik's service has for the entrypoints which they name. A user who gives
 /// that setting has said what the options are.
-pub(crate) fn with_options(
+pub(super) fn with_options(
     state: &State,
     changes: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {

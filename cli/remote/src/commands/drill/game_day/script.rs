@@ -351,7 +351,7 @@ mod tests {
             (&format!("{step}for = \"2h\""), "step 1 (link)"),
             (&format!("{step}rate = 0"), "between 1 and 200"),
             (
-                &format!("{step}probe = [\"https://a/\"]"),
+                &format!("{step}probe = [\"ftp://a/\"]"),
                 "http://HOST:PORT/PATH",
             ),
             (

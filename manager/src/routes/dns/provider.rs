@@ -1,0 +1,304 @@
+//! One interface to the DNS providers. Their variables have lego's names, so those of Traefik can be copied.
+
+mod cloudflare;
+mod rfc2136;
+pub(super) mod script;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use futures_util::{StreamExt, stream};
+use hickory_proto::rr::RecordType;
+use skep_proto::env_file;
+use skep_proto::file::Content;
+
+use super::DnsError;
+use super::lookup::{CONCURRENCY, NameServer, Resolver, addresses_in, texts_in};
+use crate::plan::routes::dns::mark_name;
+use crate::state::routes::dns::{DnsSettings, ProviderKind};
+use crate::state::{Operation, RouteOperation, State};
+use cloudflare::Cloudflare;
+use rfc2136::Rfc2136;
+use script::Script;
+
+/// The credentials are stored among the keys, so that no service can mount them.
+const KEY: &str = "dns";
+const MAX_CREDENTIALS_BYTES: usize = 16 << 10;
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// A shorter value is no secret, and hiding it would garble messages.
+const MIN_HIDDEN_BYTES: usize = 6;
+/// The variables that hold no secret, by the end of their name.
+const PUBLIC: [&str; 5] = ["_PATH", "_MODE", "_NAMESERVER", "_ALGORITHM", "_TIMEOUT"];
+const MAX_ERROR_CHARS: usize = 400;
+pub(super) const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
+
+pub(crate) fn stored_credentials(state: &State) -> &[u8] {
+    state.route_key(KEY).map_or(&[], |(_, text)| text.bytes())
+}
+
+pub(crate) fn put_credentials(state: &State, text: &[u8]) -> Operation {
+    let version = state.route_key(KEY).map_or(0, |(version, _)| *version);
+    RouteOperation::PutKey(KEY.to_owned(), version, Content::new(text.to_vec())).into()
+}
+
+/// The variables of a credentials file.
+#[derive(Clone)]
+struct Variables(BTreeMap<String, String>);
+
+impl Variables {
+    fn parse(file: &[u8]) -> Result<Self, DnsError> {
+        if file.len() > MAX_CREDENTIALS_BYTES {
+            return Err(DnsError(
+                "--dns-credentials is larger than 16 KiB".to_owned(),
+            ));
+        }
+        let mut variables = BTreeMap::new();
+        // The parser's own error may quote the line.
+        let invalid = |line| DnsError(format!("--dns-credentials, line {line}: write NAME=VALUE"));
+        for statement in env_file::compose(&String::from_utf8_lossy(file)) {
+            let statement = statement.map_err(|error| invalid(error.line))?;
+            let value = statement.value.ok_or_else(|| invalid(statement.line))?;
+            variables.insert(statement.name.to_owned(), value.text);
+        }
+        Ok(Self(variables))
+    }
+
+    /// Returns the first of `names` that is set.
+    fn get(&self, names: &[&str]) -> Option<&str> {
+        let mut values = names.iter().filter_map(|name| self.0.get(*name));
+        values.find(|value| !value.is_empty()).map(String::as_str)
+    }
+
+    fn require(&self, names: &[&str]) -> Result<&str, DnsError> {
+        let missing = || DnsError(format!("--dns-credentials must set {}", names[0]));
+        self.get(names).ok_or_else(missing)
+    }
+
+    /// A script or a server may repeat what it was given.
+    fn hide_in(&self, DnsError(mut text): DnsError) -> DnsError {
+        let is_public = |name: &str| PUBLIC.iter().any(|end| name.ends_with(end));
+        let hidden = self.0.iter().filter(|(name, _)| !is_public(name));
+        let mut hidden = Vec::from_iter(hidden.map(|(_, value)| value));
+        hidden.sort_by_key(|value| std::cmp::Reverse(value.len()));
+        for value in hidden
+            .iter()
+            .filter(|value| value.len() >= MIN_HIDDEN_BYTES)
+        {
+            text = text.replace(*value, "(hidden)");
+        }
+        DnsError(text.chars().take(MAX_ERROR_CHARS).collect())
+    }
+}
+
+/// One value of a TXT record. A name may have others, which are left alone.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Text {
+    pub name: String,
+    pub value: String,
+    /// The host and the key authorization from which the value of a challenge is derived. Some scripts want those.
+    pub host: String,
+    pub authorization: String,
+}
+
+impl Text {
+    pub(super) fn new(name: String, value: String) -> Self {
+        Self {
+            name,
+            value,
+            ..Self::default()
+        }
+    }
+}
+
+/// What resolves a name now.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct Existing {
+    /// Its own, or else those of a wildcard.
+    pub addresses: BTreeSet<IpAddr>,
+    pub is_alias: bool,
+    /// The longest TTL of the addresses, in seconds, if the provider lets skep choose it.
+    pub ttl: Option<u32>,
+    /// The TXT values at the name of its mark.
+    pub marks: Vec<String>,
+}
+
+enum Backend {
+    Cloudflare(Cloudflare),
+    Rfc2136(Rfc2136),
+    Script(Script),
+}
+
+pub(crate) struct Provider {
+    backend: Backend,
+    variables: Variables,
+    pub(super) settings: DnsSettings,
+    pub(super) resolver: Resolver,
+}
+
+impl Provider {
+    pub(crate) async fn new(settings: &DnsSettings, credentials: &[u8]) -> Result<Self, DnsError> {
+        let variables = Variables::parse(credentials)?;
+        let backend = match settings.provider {
+            None => Err(DnsError(
+                "the cluster has no DNS provider; set one with: skep route config --dns-provider"
+                    .to_owned(),
+            )),
+            Some(ProviderKind::Cloudflare) => {
+                Cloudflare::new(&variables).await.map(Backend::Cloudflare)
+            }
+            Some(ProviderKind::Rfc2136) => Rfc2136::new(&variables).await.map(Backend::Rfc2136),
+            Some(ProviderKind::Exec) => Script::command(&variables).map(Backend::Script),
+            Some(ProviderKind::Httpreq) => Script::webhook(&variables).await.map(Backend::Script),
+        };
+        Ok(Self {
+            backend: backend.map_err(|error| variables.hide_in(error))?,
+            variables,
+            settings: settings.clone(),
+            resolver: Resolver::new(settings.resolver)?,
+        })
+    }
+
+    pub(super) async fn of(state: &State) -> Result<Self, DnsError> {
+        Self::new(&state.route_settings().dns, stored_credentials(state)).await
+    }
+
+    pub(super) fn propagation_timeout(&self) -> Duration {
+        let mut variables = self.variables.0.iter();
+        let given = variables.find(|(name, _)| name.ends_with("_PROPAGATION_TIMEOUT"));
+        let seconds = given.and_then(|(_, value)| value.parse::<u32>().ok());
+        seconds.map_or(PROPAGATION_TIMEOUT, |seconds| {
+            Duration::from_secs(seconds.into())
+        })
+    }
+
+    /// The TTL in seconds.
+    pub(super) fn ttl(&self) -> u32 {
+        u32::try_from(self.settings.ttl().as_secs()).unwrap_or(u32::MAX)
+    }
+
+    /// Adds and removes a record in each domain, under the first of two names that the credentials may change.
+    pub(crate) async fn verify(&self) -> Result<(), DnsError> {
+        for domain in &self.settings.domains {
+            let attempt = async |label: &str| {
+                let text = Text::for_test(format!("{label}.{domain}"), domain);
+                self.add_text(&text).await?;
+                self.remove_text(&text).await
+            };
+            if let Err(error) = attempt("_acme-challenge").await {
+                attempt("_skep-test").await.map_err(|_| error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// It succeeds if the value is there already.
+    pub(super) async fn add_text(&self, text: &Text) -> Result<(), DnsError> {
+        let result = match &self.backend {
+            Backend::Cloudflare(api) => api.add_text(text, self.ttl()).await,
+            Backend::Rfc2136(server) => server.add_text(text, self.ttl()).await,
+            Backend::Script(script) => script.change_text("present", text).await,
+        };
+        self.explain(result, format_args!("add a TXT record to {}", text.name))
+    }
+
+    /// It succeeds if the value is gone already.
+    pub(super) async fn remove_text(&self, text: &Text) -> Result<(), DnsError> {
+        let result = match &self.backend {
+            Backend::Cloudflare(api) => api.remove_text(text).await,
+            Backend::Rfc2136(server) => server.remove_text(text).await,
+            Backend::Script(script) => script.change_text("cleanup", text).await,
+        };
+        self.explain(result, format_args!("remove a TXT record of {}", text.name))
+    }
+
+    /// Replaces the A and AAAA records of a name, without a moment in which it has none.
+    pub(super) async fn set_addresses(
+        &self,
+        name: &str,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<(), DnsError> {
+        let result = match &self.backend {
+            Backend::Cloudflare(api) => api.set_addresses(name, addresses, self.ttl()).await,
+            Backend::Rfc2136(server) => server.set_addresses(name, addresses, self.ttl()).await,
+            Backend::Script(script) => script.set_addresses(name, addresses, self.ttl()).await,
+        };
+        self.explain(result, format_args!("change the addresses of {name}"))
+    }
+
+    pub(super) async fn read(
+        &self,
+        names: Vec<String>,
+    ) -> BTreeMap<String, Result<Existing, DnsError>> {
+        let read = |name: String| async move {
+            let result = match &self.backend {
+                Backend::Cloudflare(api) => api.read(&name).await,
+                Backend::Rfc2136(server) => read_from(&server.server, &name).await,
+                Backend::Script(_) => self.read_published(&name).await,
+            };
+            let result = self.explain(result, format_args!("read the records of {name}"));
+            (name, result)
+        };
+        stream::iter(names)
+            .map(read)
+            .buffered(CONCURRENCY)
+            .collect()
+            .await
+    }
+
+    /// A script lists no records, and may ignore the TTL.
+    async fn read_published(&self, name: &str) -> Result<Existing, DnsError> {
+        let authority = self.resolver.authority(name).await?;
+        let mut result = Err(DnsError("it has no name server".to_owned()));
+        for server in &authority.servers {
+            result = read_from(server, name).await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result.map(|existing| Existing {
+            ttl: None,
+            ..existing
+        })
+    }
+
+    fn explain<T>(
+        &self,
+        result: Result<T, DnsError>,
+        operation: std::fmt::Arguments<'_>,
+    ) -> Result<T, DnsError> {
+        let hidden = result.map_err(|error| self.variables.hide_in(error));
+        hidden.map_err(|error| DnsError(format!("cannot {operation}: {error}")))
+    }
+}
+
+async fn read_from(server: &NameServer, name: &str) -> Result<Existing, DnsError> {
+    let records = server.records(name, &ADDRESS_TYPES).await?;
+    let marks = server.records(&mark_name(name), &[RecordType::TXT]).await?;
+    Ok(Existing {
+        addresses: addresses_in(&records),
+        is_alias: records
+            .iter()
+            .any(|record| record.record_type() == RecordType::CNAME),
+        ttl: records.iter().map(|record| record.ttl).max(),
+        marks: texts_in(&marks),
+    })
+}
+
+impl Text {
+    /// Has the form of a challenge, since some providers accept nothing else.
+    fn for_test(name: String, domain: &str) -> Self {
+        use sha2::Digest;
+
+        let encode = |bytes: &[u8]| data_encoding::BASE64URL_NOPAD.encode(bytes);
+        let authorization = format!("{}.skep-test", encode(&rand::random::<[u8; 32]>()));
+        Self {
+            name,
+            value: encode(&sha2::Sha256::digest(&authorization)),
+            host: domain.to_owned(),
+            authorization,
+        }
+    }
+}

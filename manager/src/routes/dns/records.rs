@@ -1,0 +1,274 @@
+//! Makes the provider's records and the floating addresses agree with what the leader has committed.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use futures_util::{StreamExt, stream};
+use hickory_proto::rr::Record;
+use skep_proto::ids::NodeId;
+use skep_proto::route::wildcard_of;
+use tokio::process::Command;
+use tonic::Status;
+
+use super::DnsError;
+use super::lookup::{CONCURRENCY, Expectation, Resolver, addresses_in};
+use super::provider::{ADDRESS_TYPES, Existing, Provider, Text, script};
+use crate::decision::{Output, RecordTarget};
+use crate::plan::routes::dns::{CallResult, mark, mark_name};
+use crate::routes::calls::RouteCalls;
+use crate::routes::served;
+use crate::state::{RecordOwner, State};
+
+type Results<T> = BTreeMap<String, Result<T, DnsError>>;
+
+/// Says whose the records of a name are. A name that nothing resolves, and that no cluster has marked, is free to take.
+fn owner(name: &str, found: &Results<Existing>, mark: &str) -> Option<RecordOwner> {
+    let existing = found.get(name)?.as_ref().ok()?;
+    let is_marked = |existing: &Existing| existing.marks.iter().any(|value| value == mark);
+    let is_of_other_cluster = |value: &String| value.starts_with("skep-cluster=") && value != mark;
+    let wildcard = wildcard_of(name).filter(|wildcard| wildcard != name);
+    let follows_wildcard = wildcard.is_some_and(|wildcard| {
+        let same = |other: &Existing| other.addresses == existing.addresses;
+        owner(&wildcard, found, mark) == Some(RecordOwner::Cluster)
+            && found[&wildcard].as_ref().is_ok_and(same)
+    });
+
+    Some(if existing.is_alias {
+        RecordOwner::Alias
+    } else if existing.marks.iter().any(is_of_other_cluster) {
+        RecordOwner::Other
+    } else if is_marked(existing) {
+        RecordOwner::Cluster
+    } else if follows_wildcard {
+        RecordOwner::Alias
+    } else if existing.addresses.is_empty() {
+        RecordOwner::Cluster
+    } else {
+        RecordOwner::Other
+    })
+}
+
+/// One comparison of all names.
+struct Comparison<'a> {
+    calls: &'a RouteCalls,
+    target: &'a RecordTarget,
+    provider: Provider,
+    mark: String,
+    found: Results<Existing>,
+}
+
+impl Comparison<'_> {
+    async fn change(&self, name: &str) -> Result<RecordOwner, DnsError> {
+        let existing = self.found[name].as_ref().map_err(Clone::clone)?;
+        let owner = owner(name, &self.found, &self.mark).unwrap_or(RecordOwner::Other);
+        let is_marked = existing.marks.contains(&self.mark);
+        let mark = Text::new(mark_name(name), self.mark.clone());
+        let is_current = existing.addresses == self.target.addresses
+            && existing.ttl.is_none_or(|ttl| ttl == self.provider.ttl());
+
+        if self.target.released.contains(name) {
+            if is_marked {
+                self.calls.confirm_quorum().await?;
+                if owner == RecordOwner::Cluster {
+                    self.provider.set_addresses(name, &[].into()).await?;
+                }
+                self.provider.remove_text(&mark).await?;
+            }
+        } else if owner == RecordOwner::Cluster && !is_current {
+            self.calls.confirm_quorum().await?;
+            // Addresses without the mark would be somebody else's for the next leader.
+            if !is_marked {
+                self.provider.add_text(&mark).await?;
+            }
+            self.provider
+                .set_addresses(name, &self.target.addresses)
+                .await?;
+            tracing::info!(name, addresses = ?self.target.addresses, "changed DNS records");
+        }
+        Ok(owner)
+    }
+
+    /// The TTL counts only from when the last name server has the change. Cloudflare's proxy has addresses of its own.
+    async fn await_propagation(&self, results: &mut Results<RecordOwner>) {
+        let mut by_domain: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for name in &self.target.names {
+            if let Some(domain) = self.provider.settings.domain_of(name)
+                && matches!(results[name], Ok(RecordOwner::Cluster))
+            {
+                by_domain.entry(domain).or_default().push(name.clone());
+            }
+        }
+        let expected = Expectation {
+            kinds: &ADDRESS_TYPES,
+            is_met: &|records: &[Record]| {
+                let addresses = addresses_in(records);
+                !addresses.is_empty() && addresses.is_disjoint(&self.target.withdrawn)
+            },
+            timeout: self.provider.propagation_timeout(),
+        };
+        for (domain, names) in by_domain {
+            let late = match self.provider.resolver.authority(domain).await {
+                Ok(authority) => authority.await_propagation(names, &expected).await,
+                Err(error) => names
+                    .into_iter()
+                    .map(|name| (name, error.clone()))
+                    .collect(),
+            };
+            results.extend(late.into_iter().map(|(name, error)| (name, Err(error))));
+        }
+    }
+}
+
+impl RouteCalls {
+    /// A deposed leader must not undo what its successor has changed.
+    async fn confirm_quorum(&self) -> Result<State, DnsError> {
+        let state = self.store.read().await;
+        state.map_err(|error| DnsError::of("confirm the quorum", &error))
+    }
+
+    /// A name that fails holds up no other.
+    pub(crate) async fn sync_records(&self, target: &RecordTarget) -> Result<Output, Status> {
+        let (mut owners, mut error) = (BTreeMap::new(), None);
+        let results = self.compare(target).await;
+        let results = results.unwrap_or_else(|error| [(String::new(), Err(error))].into());
+        for (name, result) in results {
+            match result {
+                Ok(owner) if target.names.contains(&name) => drop(owners.insert(name, owner)),
+                Ok(_) => {}
+                Err(failure) => drop(error.get_or_insert_with(|| failure.to_string())),
+            }
+        }
+        self.proxies.dns.lock().records = Some(CallResult {
+            settings: target.settings,
+            error: error.clone(),
+        });
+        Ok(Output::Records(owners, error))
+    }
+
+    async fn compare(&self, target: &RecordTarget) -> Result<Results<RecordOwner>, DnsError> {
+        let state = self.store.stale();
+        let (provider, mark) = (Provider::of(&state).await?, mark(&state));
+        drop(state);
+        let names = Vec::from_iter(target.names.union(&target.released).cloned());
+        let comparison = &Comparison {
+            calls: self,
+            target,
+            found: provider.read(names.clone()).await,
+            provider,
+            mark,
+        };
+
+        let change = |name: String| async move {
+            let result = comparison.change(&name).await;
+            (name, result)
+        };
+        let changes = stream::iter(names).map(change).buffered(CONCURRENCY);
+        let mut results = changes.collect().await;
+        comparison.await_propagation(&mut results).await;
+        Ok(results)
+    }
+
+    pub(crate) async fn move_address(
+        &self,
+        holder: NodeId,
+        generation: u64,
+    ) -> Result<Output, Status> {
+        let state = self.confirm_quorum().await?;
+        let node = state.node(holder).cloned();
+        let node =
+            node.ok_or_else(|| Status::not_found("no node can take the floating address"))?;
+        let (settings, version) = (
+            state.route_settings().clone(),
+            state.route_settings_version(),
+        );
+        drop(state);
+
+        let mut error = None;
+        for address in &settings.dns.floating {
+            let mut hook = Command::new(&settings.dns.hook);
+            hook.args([
+                address.to_string(),
+                node.description.hostname.clone(),
+                generation.to_string(),
+            ])
+            .env("SKEP_NODE_ADDRESS", node.address.to_string());
+            if let Err(failure) = script::run(&mut hook).await {
+                let host = &node.description.hostname;
+                error = Some(format!("cannot move {address} to {host}: {failure}"));
+            }
+        }
+        self.proxies.dns.lock().hook = Some(CallResult {
+            settings: version,
+            error: error.clone(),
+        });
+        error.map_or(Ok(Output::PhaseDone), |error| Err(Status::unknown(error)))
+    }
+
+    /// Looks up where visitors of the routed names are sent.
+    pub(crate) async fn resolve_hosts(&self) -> Result<Output, Status> {
+        let state = self.store.stale();
+        let routes = served(&state).routes.into_iter();
+        let hosts = std::collections::BTreeSet::from_iter(routes.map(|(_, route)| route.host));
+        // A machine without a resolver has nothing to report.
+        let Ok(resolver) = &Resolver::new(state.route_settings().dns.resolver) else {
+            return Ok(Output::Nothing);
+        };
+        drop(state);
+
+        let resolve = |host: String| async move { (resolver.addresses(&host).await, host) };
+        let mut found = stream::iter(hosts).map(resolve).buffered(CONCURRENCY);
+        let mut resolved: BTreeMap<IpAddr, Vec<String>> = BTreeMap::new();
+        while let Some((addresses, host)) = found.next().await {
+            for address in addresses {
+                resolved.entry(address).or_default().push(host.clone());
+            }
+        }
+        self.proxies.dns.lock().resolved = resolved.into();
+        Ok(Output::Nothing)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use RecordOwner::{Alias, Cluster, Other};
+
+    #[test]
+    fn only_a_free_or_marked_name_is_the_clusters() {
+        let (own, foreign) = ("skep-cluster=a", "skep-cluster=b");
+        let existing = |last: Option<u8>, marks: &[&str]| Existing {
+            addresses: last
+                .map(|last| IpAddr::from([192, 0, 2, last]))
+                .into_iter()
+                .collect(),
+            marks: marks.iter().map(ToString::to_string).collect(),
+            ..Existing::default()
+        };
+        let alias = Existing {
+            is_alias: true,
+            ..existing(Some(1), &[own])
+        };
+        let cases = [
+            ("free.test", existing(None, &[]), Cluster),
+            ("marked.test", existing(Some(9), &["text", own]), Cluster),
+            ("taken.test", existing(Some(1), &[]), Other),
+            ("claimed.test", existing(None, &[foreign]), Other),
+            ("disputed.test", existing(Some(1), &[own, foreign]), Other),
+            ("alias.test", alias, Alias),
+            ("*.own.test", existing(Some(1), &[own]), Cluster),
+            ("a.own.test", existing(Some(1), &[]), Alias),
+            ("b.own.test", existing(Some(2), &[]), Other),
+            ("*.new.test", existing(None, &[]), Cluster),
+            ("a.new.test", existing(None, &[]), Alias),
+            ("*.other.test", existing(Some(1), &[]), Other),
+            ("a.other.test", existing(Some(1), &[]), Other),
+        ];
+        let found = cases
+            .iter()
+            .map(|(name, existing, _)| ((*name).to_owned(), Ok(existing.clone())));
+        let found = found.collect();
+        for (name, _, expected) in cases {
+            assert_eq!(owner(name, &found, own), Some(expected), "{name}");
+        }
+    }
+}

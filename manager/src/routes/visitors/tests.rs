@@ -1,0 +1,272 @@
+//! The real decisions, with a provider and a hook that do at once what they are asked.
+
+use skep_proto::ids::RequestId;
+
+use super::*;
+use crate::decision::CallId;
+use crate::maintenance::requests::{self, TurnRequest};
+use crate::plan::routes::dns::ADDRESS_LABEL;
+use crate::problems::tests::world::{World, spec};
+use crate::routes::{ProxyReport, ProxyReports, Settings};
+use crate::state::{Stop, TurnPhase};
+
+const RECORDS: [(&str, &str); 3] = [
+    ("dns-provider", "exec"),
+    ("dns-domain", "example.com"),
+    ("dns-records", "on"),
+];
+const FLOATING: [(&str, &str); 2] = [
+    ("floating-address", "192.0.2.99"),
+    ("floating-hook", "/hook"),
+];
+
+struct Site {
+    world: World,
+    /// The last byte of each address at the provider.
+    records: Vec<u8>,
+    holder: Option<u128>,
+    released: BTreeSet<String>,
+    is_provider_down: bool,
+}
+
+impl Site {
+    fn new(settings: &[(&str, &str)]) -> Self {
+        let mut world = World::new();
+        let mut reports = ProxyReports::default();
+        for number in 1..=3 {
+            world.edit_node(number, |node| {
+                node.spec
+                    .labels
+                    .insert(ADDRESS_LABEL.into(), format!("192.0.2.{number}"));
+            });
+            world.turn(number, NodeState::Up);
+            let report = ProxyReport {
+                listens: true,
+                index: u64::MAX,
+                ..ProxyReport::default()
+            };
+            reports.nodes.insert(NodeId::new(number), Arc::new(report));
+        }
+        world.proxies = Some(reports);
+        let texts = settings
+            .iter()
+            .map(|(name, text)| ((*name).into(), (*text).into()));
+        world.operate(
+            world
+                .state
+                .put_route_settings(Settings::default().with(&texts.collect()).unwrap()),
+        );
+        let mut shop = spec("shop", "works");
+        shop.mode = skep_proto::spec::Mode::Replicated { replicas: 0 };
+        shop.labels.insert(
+            "skep.route".into(),
+            "http://shop.example.com,port=80".into(),
+        );
+        world.create(shop);
+
+        let mut site = Self {
+            world,
+            records: Vec::new(),
+            holder: None,
+            released: BTreeSet::new(),
+            is_provider_down: false,
+        };
+        site.run(40);
+        site
+    }
+
+    fn run(&mut self, seconds: u64) {
+        for _ in 0..seconds * 2 {
+            self.world.tick();
+            for (id, call) in self.world.calls.clone() {
+                let output = match call {
+                    Call::SyncRecords(..) if self.is_provider_down => {
+                        Output::Records(BTreeMap::new(), Some("down".into()))
+                    }
+                    Call::SyncRecords(_, target) => {
+                        let last = |address: &IpAddr| {
+                            address.to_string()["192.0.2.".len()..].parse().unwrap()
+                        };
+                        self.records = target.addresses.iter().map(last).collect();
+                        self.released.extend(target.released.iter().cloned());
+                        let names = target.names.iter().cloned();
+                        Output::Records(
+                            names.map(|name| (name, RecordOwner::Cluster)).collect(),
+                            None,
+                        )
+                    }
+                    Call::MoveAddress { holder, .. } => {
+                        self.holder = Some(holder.bits());
+                        Output::PhaseDone
+                    }
+                    _ => continue,
+                };
+                self.world.calls.remove(&id);
+                self.world
+                    .decider
+                    .call_ended(&id, Ok(output), self.world.facts.now);
+            }
+        }
+    }
+
+    fn turn(&mut self, number: u128, state: NodeState, seconds: u64) {
+        self.world.turn(number, state);
+        self.run(seconds);
+    }
+
+    fn request_reboot(&mut self) {
+        let request = TurnRequest {
+            id: RequestId::new(1),
+            node: NodeId::new(1),
+            stop: Stop::Reboot,
+            force: false,
+            timeout: Duration::from_secs(600),
+            with_image_volumes: BTreeSet::new(),
+        };
+        let queued = requests::queue(&self.world.state, request, self.world.facts.now);
+        self.world.operate(queued.unwrap());
+    }
+
+    fn may_reboot(&self) -> bool {
+        self.world.state.turn(NodeId::new(1)).unwrap().phase == TurnPhase::Ready
+    }
+}
+
+#[test]
+fn a_lost_node_leaves_the_records_at_once_and_returns_later_each_time() {
+    let mut site = Site::new(&RECORDS);
+    assert_eq!(site.records, [1, 2, 3]);
+    for wait in [30, 60, 120] {
+        site.turn(2, NodeState::Down, 3);
+        assert_eq!(site.records, [1, 3]);
+        site.turn(2, NodeState::Up, wait - 2);
+        assert_eq!(site.records, [1, 3], "{wait}");
+        site.run(6);
+        assert_eq!(site.records, [1, 2, 3], "{wait}");
+    }
+}
+
+#[test]
+fn the_last_address_stays_until_any_node_serves() {
+    let mut site = Site::new(&RECORDS);
+    for number in 1..=3 {
+        site.turn(number, NodeState::Down, 3);
+    }
+    assert_eq!(site.records, [3]);
+    site.turn(1, NodeState::Up, 3);
+    assert_eq!(site.records, [1]);
+}
+
+#[test]
+fn a_node_without_ipv4_does_not_replace_the_last_ipv4_address() {
+    let mut site = Site::new(&[]);
+    site.world.edit_node(2, |node| {
+        node.spec
+            .labels
+            .insert(ADDRESS_LABEL.into(), "2001:db8::2".into());
+    });
+    let node = |number| site.world.state.node(NodeId::new(number)).unwrap();
+    let old = [("192.0.2.1".parse().unwrap(), NodeId::new(1))].into();
+    let chosen = choose_addresses(
+        &old,
+        &vec![(node(1), Fitness::Unfit), (node(2), Fitness::Steady)],
+    );
+    assert_eq!(
+        Vec::from_iter(chosen.keys().map(ToString::to_string)),
+        ["192.0.2.1", "2001:db8::2"]
+    );
+}
+
+#[test]
+fn a_new_leader_without_reports_removes_only_the_lost_node() {
+    let mut site = Site::new(&RECORDS);
+    site.world.elect();
+    site.world.proxies = None;
+    site.turn(1, NodeState::Down, 3);
+    assert_eq!(site.records, [2, 3]);
+}
+
+#[test]
+fn a_reboot_waits_for_the_provider_and_then_for_the_ttl() {
+    let mut site = Site::new(&RECORDS);
+    site.is_provider_down = true;
+    site.request_reboot();
+    site.run(100);
+    assert!(!site.may_reboot());
+
+    site.is_provider_down = false;
+    site.world.elect();
+    site.run(3);
+    assert_eq!(site.records, [2, 3]);
+    site.world.elect();
+    site.run(58);
+    assert!(!site.may_reboot());
+    site.run(10);
+    assert!(site.may_reboot());
+}
+
+#[test]
+fn the_only_node_with_an_address_reboots_without_a_wait() {
+    let mut site = Site::new(&RECORDS);
+    for number in [2, 3] {
+        site.world
+            .edit_node(number, |node| node.spec.labels.clear());
+    }
+    site.request_reboot();
+    site.run(5);
+    assert!(site.may_reboot());
+    assert_eq!(site.records, [1]);
+}
+
+#[test]
+fn a_floating_address_leaves_a_node_that_stops_and_does_not_return() {
+    let mut site = Site::new(&[&RECORDS[..], &FLOATING].concat());
+    assert_eq!((site.holder, &*site.records), (Some(1), &[99][..]));
+    site.request_reboot();
+    site.run(10);
+    assert!(site.may_reboot());
+    assert_eq!(site.holder, Some(2));
+
+    site.turn(2, NodeState::Down, 3);
+    assert_eq!(site.holder, Some(3));
+    site.turn(2, NodeState::Up, 120);
+    assert_eq!(site.holder, Some(3));
+}
+
+#[test]
+fn a_restored_cluster_changes_nothing() {
+    let mut site = Site::new(&[&RECORDS[..], &FLOATING].concat());
+    site.world.operate(site.world.state.pause_dns().unwrap());
+    site.world.elect();
+    (site.holder, site.records) = (None, Vec::new());
+    site.turn(1, NodeState::Down, 120);
+    assert_eq!((site.holder, site.records.len()), (None, 0));
+    assert!(site.world.names().contains(&"dns-paused"));
+}
+
+#[test]
+fn the_records_of_a_removed_route_follow_the_cluster_for_an_hour() {
+    let mut site = Site::new(&RECORDS);
+    site.world.update("shop", |spec| spec.labels.clear());
+    site.turn(2, NodeState::Down, 3590);
+    assert_eq!((&*site.records, site.released.len()), (&[1, 3][..], 0));
+    site.run(20);
+    assert_eq!(Vec::from_iter(&site.released), ["shop.example.com"]);
+    assert!(site.world.state.published().names.is_empty());
+}
+
+#[test]
+fn a_name_at_a_down_node_is_a_problem_without_any_setting() {
+    let mut site = Site::new(&[]);
+    site.turn(2, NodeState::Down, 1);
+    assert!(site.world.calls.contains_key(&CallId::ResolveHosts));
+    for (address, is_problem) in [("192.0.2.1", false), ("192.0.2.2", true)] {
+        let resolved = [(address.parse().unwrap(), vec!["shop.example.com".into()])];
+        site.world.facts.dns.resolved = Arc::new(resolved.into());
+        site.run(1);
+        assert_eq!(
+            site.world.names().contains(&"name-at-down-node"),
+            is_problem
+        );
+    }
+}
