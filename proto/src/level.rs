@@ -31,6 +31,8 @@ pub enum Feature {
     Hooks,
     /// The cluster has a DNS provider, a resolver of its own or a floating address.
     Dns,
+    /// The results of capacity drills are kept.
+    CapacityDrills,
 }
 
 impl Feature {
@@ -61,6 +63,7 @@ impl Feature {
             Self::SuspendedTokens => "readmitting a token",
             Self::HostFirewall => "applying the host's firewall",
             Self::Hooks => "a service with post_start or pre_stop",
+            Self::CapacityDrills => "recording a capacity drill",
             Self::Dns => "a setting for DNS or a floating address",
         }
     }

@@ -17,6 +17,19 @@ pub fn without_bom(text: &str) -> &str {
     text.trim_prefix('\u{feff}')
 }
 
+/// Removes each " (os error 2)" that Rust adds to the system's own message.
+pub fn without_error_numbers(message: &str) -> String {
+    let mut parts = message.split(" (os error ");
+    let mut text = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        text.push_str(
+            part.trim_start_matches(|letter: char| letter.is_ascii_digit())
+                .trim_prefix(')'),
+        );
+    }
+    text
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -34,5 +47,14 @@ mod tests {
         for bytes in [&b"a\xe4"[..], b"\xff\xfea", b"\xff\xfe\0\xd8"] {
             assert_eq!(decode(bytes), None);
         }
+    }
+
+    #[test]
+    fn a_message_loses_its_error_numbers() {
+        let message = "a: No such file (os error 2); b: Denied (os error 13)";
+        assert_eq!(
+            super::without_error_numbers(message),
+            "a: No such file; b: Denied"
+        );
     }
 }

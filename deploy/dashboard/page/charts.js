@@ -1,15 +1,17 @@
-// The charts of a service or a node. They use the functions of page.js.
+// The charts of a service or a node. They use the functions of dom.js and page.js.
 "use strict";
 
 /** @typedef {{at: number, cpus: number, memory: number, requests: number, errors: number}} Point */
 /** @typedef {{step: number, points: Point[], deploys: {at: number, label: string}[], notices: string[]}} History */
 
 const SPANS = { day: 86400000, hour: 3600000 };
-/** @type {keyof SPANS} */
-let span = "day";
+/** @type {() => keyof SPANS} */
+const span = () => (setting("span") === "hour" ? "hour" : "day");
 
 /** @type {(rate: number) => string} */
 const perMinute = (rate) => `${Number((rate * 60).toPrecision(3))}/min`;
+/** @type {(ms: number) => string} */
+const stepText = (ms) => (ms > 60000 ? `${ms / 60000} minutes` : `${ms / 1000} seconds`);
 /** The scale goes up to `least` or more, so that noise looks flat. */
 const CHARTS = [
   { key: "cpus", title: "CPU", least: 0.1, text: (cpus) => cpus.toFixed(2) },
@@ -44,16 +46,16 @@ function chart({ step, points, deploys }, { key, title, least, text }, from, to)
 
 /** @type {(source: Source) => Child} */
 function charts({ data, error }) {
-  const head = element("h2", {}, "History ", Object.keys(SPANS).map((name) => button(`Last ${name}`, name === span, () => (span = name))));
+  const head = element("h2", { "data-key": "History" }, "History ", Object.keys(SPANS).map((name) => button(`Last ${name}`, name === span(), { span: name })));
   if (error || !data) return [head, note(error ?? "Loading\u2026")];
   if (data.points.length === 0) return [head, data.notices.map(note), note("No samples yet.")];
 
   // A short history is stretched, up to twelve times.
   const to = Math.max(Date.now(), data.points.at(-1).at + data.step);
-  const from = Math.max(to - SPANS[span], Math.min(data.points[0].at - data.step, to - SPANS[span] / 12));
+  const from = Math.max(to - SPANS[span()], Math.min(data.points[0].at - data.step, to - SPANS[span()] / 12));
   return [
     head, data.notices.map(note),
     element("div", { class: "charts" }, CHARTS.map((kind) => chart(data, kind, from, to))),
-    note("Dashed lines are deploys. Requests and errors are those of routes."),
+    note(`Each bar is an average over ${stepText(data.step)}, and so are "last" and "peak". Dashed lines are deploys. Requests and errors are those of routes.`),
   ];
 }

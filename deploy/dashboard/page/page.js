@@ -1,7 +1,6 @@
-// The dashboard's views. Data from the cluster enters the page only as text nodes, through `element`.
+// The dashboard's views. dom.js builds their elements, and live.js reads their data.
 "use strict";
 
-/** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
 /** @typedef {Record<string, string>} Labels */
 /** @typedef {{id: string, name: string, address: string, role: string, state: string, availability: string,
  *   problem: string, labels: Labels, nanoCpus: number, memory: number, release: string, platform: string}} ClusterNode */
@@ -12,15 +11,14 @@
 /** @typedef {Record<string, {cpuPercent: number, memory: number}>} Usage */
 /** @typedef {{name: string, severity: string, objectType: string, objectId: string, object: string, since: number,
  *   cause: string, advice: string, command: string, causedBy: ?number}} Problem */
-/** @typedef {{hasQuorum: boolean, manager: string, problems: Problem[]}} ClusterStatus */
-/** @typedef {{data?: any, text?: string, error?: string, at: number, next: number, busy: boolean}} Source */
+/** @typedef {{hasQuorum: boolean, manager: string, problems: Problem[], releases: Record<string, any>[]}} ClusterStatus */
 
-const POLL_MS = 1000;
-/** By the end of the path. These involve every node, or the backup repository. */
-const SLOW_POLL_MS = { usage: 5000, logs: 5000, hour: 10000, day: 10000, backups: 300000 };
 const EVENTS_PER_PAGE = 50;
-const STALE_MS = 5000;
-const REQUEST_TIMEOUT_MS = 15000;
+/** The server keeps so many. */
+const MAX_EVENTS = 2000;
+/** The problems that the output of a failed task explains, and for how many services it is read. */
+const EXPLAINED = ["crash-loop", "out-of-memory", "job-failed", "update-paused", "update-rolled-back"];
+const MAX_EXPLAINED = 5;
 /** Services named on a node's card. Those that match the filter or do not run come first. */
 const MAX_CHIPS = 10;
 /** Problems shown at once. The filter finds the others. */
@@ -33,45 +31,31 @@ const TONES = {
   ready: "good", running: "good", completed: "good", complete: "good", passed: "good", succeeded: "good", up: "good",
   down: "bad", failed: "bad", timed_out: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
   shutdown: "muted", remove: "muted", scheduled: "muted", stopped: "muted", critical: "bad",
-  current: "good", shared: "good", lost: "bad", unused: "muted",
+  current: "good", shared: "good", lost: "bad", unused: "muted", restarting: "bad", skipped: "muted",
 };
 
-const view = /** @type {HTMLElement} */ (document.getElementById("view"));
-const filter = /** @type {HTMLInputElement} */ (document.getElementById("filter"));
-/** The responses for the current view, by path. @type {Map<string, Source>} */
-const sources = new Map();
-let outdated = true;
-/** Past the first page, the events stay as they were, so that new ones do not shift the rows. */
-let paging = { page: 0, events: [] };
+/** Past the first page, the events stay as they were, so that new ones do not shift the rows. @type {any[]} */
+let pagedEvents = [];
 
-/** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => HTMLElement} */
-function element(tag, attributes, ...children) {
-  return fill(document.createElement(tag), attributes, children);
-}
-
-/** @type {<T extends Element>(node: T, attributes: Record<string, string | number>, children: Child[]) => T} */
-function fill(node, attributes, children) {
-  for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, String(value));
-  for (const child of children.flat(Infinity)) if (child || child === 0) node.append(child);
-  return node;
-}
-
-/** A button that changes what the page shows. @type {(label: string, disabled: boolean, change: () => void) => HTMLElement} */
-function button(label, disabled, change) {
+/** A button that changes the view's settings. @type {(label: string, disabled: boolean, changes: Attributes) => HTMLElement} */
+function button(label, disabled, changes) {
   const node = element("button", disabled ? { disabled: "" } : {}, label);
-  node.addEventListener("click", () => {
-    change();
-    redraw();
-  });
+  node.onclick = () => change(changes);
   return node;
+}
+
+/** @type {(columns: string[], cells: Child[]) => HTMLElement} */
+function tableRow(columns, cells) {
+  const row = element("tr", {}, cells.map((cell, index) => element("td", { "data-label": columns[index] }, cell)));
+  row.dataset.key = row.children[0].textContent ?? "";
+  return row;
 }
 
 /** @type {(columns: string[], rows: Child[][], empty: string) => HTMLElement} */
 function table(columns, rows, empty) {
-  const body = rows.map((row) => element("tr", {}, row.map((cell, index) => element("td", { "data-label": columns[index] }, cell))));
-  const shown = body.filter((row) => matches(row.textContent));
+  const shown = rows.map((cells) => tableRow(columns, cells)).filter((row) => matches(row.textContent));
   if (shown.length === 0) return note(rows.length ? "Nothing matches the filter." : empty);
-  return element("table", {}, element("tr", {}, columns.map((name) => element("th", {}, name))), shown);
+  return element("table", { "data-key": columns.join() }, element("tr", {}, columns.map((name) => element("th", {}, name))), shown);
 }
 
 /** @type {(text: ?string) => boolean} */
@@ -79,13 +63,15 @@ const matches = (text) => (text ?? "").toLowerCase().includes(filter.value.trim(
 /** @type {(text: Child) => HTMLElement} */
 const note = (text) => element("p", { class: "muted" }, text);
 /** @type {(text: string) => HTMLElement} */
-const heading = (text) => element("h2", {}, text);
+const heading = (text) => element("h2", { "data-key": text.replace(/\d+/g, "") }, text);
 /** @type {(word: ?string) => Child} */
 const status = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
 /** A node that is ready works, but a task that is ready does not run yet. @type {(state: string) => Child} */
 const taskState = (state) => (state === "ready" ? element("span", { class: "warn" }, state) : status(state));
-/** @type {(ms: number) => HTMLElement} */
-const time = (ms) => element("time", {}, ms > 0 && new Date(ms).toLocaleString());
+/** @type {(ms: ?number) => Child} */
+const time = (ms) => Boolean(ms) && element("time", {}, new Date(ms ?? 0).toLocaleString());
+/** @type {(ms: number) => string} */
+const duration = (ms) => (ms < 60000 ? `${(ms / 1000).toFixed(1)} s` : `${Math.floor(ms / 60000)} min ${Math.floor(ms / 1000) % 60} s`);
 /** @type {(labels: Labels) => string} */
 const pairs = (labels) => Object.entries(labels).map(([name, value]) => `${name}=${value}`).join(", ");
 /** @type {(a: {name: string}, b: {name: string}) => number} */
@@ -108,9 +94,12 @@ const usageCells = (used) => (used ? [(used.cpuPercent / 100).toFixed(2), size(u
 function problemCard({ name, severity, objectType, objectId, object, since, cause, advice, command }) {
   const title = `${objectType} ${object}`;
   const subject = objectId ? element("a", { href: `#${objectType}s/${objectId}` }, title) : element("span", {}, title);
-  return element("section", { class: `problem ${severity === "warning" ? "" : "critical"}`, "data-problem": name },
+  const output = EXPLAINED.includes(name) && sources.get(`services/${objectId}/failure`);
+  const attributes = { class: `problem ${severity === "warning" ? "" : "critical"}`, "data-problem": name, "data-key": `${name} ${title}` };
+  return element("section", attributes,
     element("h3", {}, status(severity), element("span", {}, name), subject, element("span", { class: "muted" }, "since ", time(since))),
     element("div", {}, cause),
+    output && !output.error && output.data?.lines.length > 0 && element("pre", {}, output.data.lines.map(logLine)),
     element("div", { class: "muted" }, `Next: ${advice}`, command && [": ", element("code", {}, command)]));
 }
 
@@ -134,13 +123,26 @@ function problemCards(problems, concerns = () => true) {
 const problemsOf = ({ data, error }, id) =>
   !error && data?.problems && problemCards(data.problems, (problem) => problem.objectId === id);
 
+/** @type {(release: Record<string, any>) => HTMLElement} */
+function releaseCard({ stack, number, phase, by, since, waitsFor }) {
+  return element("section", { class: "card release", "data-key": `${stack} ${since}` },
+    element("h3", {}, `Stack ${stack}${number ? `, release ${number}` : ""}`, status(phase)),
+    element("div", { class: "muted" }, `By ${by}, since `, time(since), waitsFor && `. It waits for ${waitsFor}.`));
+}
+
+/** @type {() => Child} */
+function openReleases() {
+  const { data, error } = sources.get("status") ?? {};
+  return !error && data?.releases?.length > 0 && [heading("Deploys in progress"), data.releases.map(releaseCard)];
+}
+
 /** @type {(found: ClusterStatus, overview: Source, usage: Source) => Child} */
-function statusView({ hasQuorum, manager, problems }, overview, usage) {
+function statusView({ hasQuorum, problems }, overview, usage) {
   const count = problems.length;
   return [
     element("h1", { class: count ? "" : "good" }, count ? `${count} problem${count > 1 ? "s" : ""}` : "No problems"),
-    !hasQuorum && note(`Without a quorum, this is the last that ${manager} knew.`),
     problemCards(problems),
+    hasQuorum && openReleases(),
     hasQuorum && (overview.error ? note(overview.error) : overview.data && nodesView(overview.data, usage)),
   ];
 }
@@ -157,7 +159,7 @@ function taskChips(tasks, names) {
   const all = [...groups.values()].sort((a, b) =>
     matches(b.name) - matches(a.name) || (a.state === "running") - (b.state === "running") || byName(a, b));
   const chips = all.slice(0, MAX_CHIPS).map(({ service, name, count, state }) =>
-    element("a", { class: "chip", href: `#services/${service}` }, `${name} \u00d7${count}`,
+    element("a", { class: "chip", href: `#services/${service}`, "data-key": service }, `${name} \u00d7${count}`,
       state !== "running" && [" ", element("span", { class: "warn" }, state)]));
   const more = all.slice(MAX_CHIPS).reduce((sum, { count }) => sum + count, 0);
   if (more > 0) chips.push(element("span", { class: "muted" }, `and ${more} more tasks`));
@@ -172,11 +174,12 @@ function nodeCard(node, used, chips) {
     element("span", {}, `${(used.cpuPercent / 100).toFixed(2)} of ${cores}`),
     element("span", {}, "Memory"), element("progress", { max: node.memory, value: used.memory }),
     element("span", {}, `${size(used.memory)} of ${size(node.memory)}`));
+  const outage = sources.get("status")?.data?.problems?.find(({ name, objectId }) => name === "node-down" && objectId === node.id);
   const facts = [node.role, node.address, node.availability !== "active" && node.availability, pairs(node.labels)];
-  return element("section", { class: node.state === "down" ? "card down" : "card", "data-node": node.name },
+  return element("section", { class: node.state === "down" ? "card down" : "card", "data-node": node.name, "data-key": node.id },
     element("h3", {}, element("a", { href: `#nodes/${node.id}` }, node.name), status(node.state)),
     element("div", { class: "muted" }, facts.filter(Boolean).join(" \u00b7 ")),
-    node.problem && element("div", { class: "bad" }, node.problem), load, chips);
+    node.problem && element("div", { class: "bad" }, outage?.cause ?? node.problem), load, chips);
 }
 
 /** @type {(overview: Overview, usage: Source) => Child} */
@@ -238,14 +241,14 @@ function servicesView({ services }, usage) {
     stacks.get(service.stack ?? "")?.push(service);
   }
   const groups = [...stacks].sort(([a], [b]) => !a - !b || a.localeCompare(b)).map(([stack, members]) => {
-    const rows = members.map((service) => element("tr", {}, [
+    const rows = members.map((service) => tableRow(columns, [
       element("a", { href: `#services/${service.id}` }, service.name), serviceStatus(service), replicas(service),
       ...usageCells(usageOf(usage, service.id)), service.mode, service.image,
       service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
-    ].map((cell, index) => element("td", { "data-label": columns[index] }, cell)))).filter((row) => matches(`${stack} ${row.textContent}`));
+    ])).filter((row) => matches(`${stack} ${row.textContent}`));
     const used = members.map((service) => usageOf(usage, service.id)).filter(Boolean);
     const sum = used.length ? used.reduce((a, b) => ({ cpuPercent: a.cpuPercent + b.cpuPercent, memory: a.memory + b.memory })) : undefined;
-    const head = element("tr", { class: "group", "data-stack": stack }, element("th", { colspan: 3 }, stack ? `Stack ${stack}` : "In no stack"),
+    const head = element("tr", { class: "group", "data-stack": stack, "data-key": `stack ${stack}` }, element("th", { colspan: 3 }, stack ? `Stack ${stack}` : "In no stack"),
       usageCells(sum).map((cell) => element("th", {}, cell)), element("th", { colspan: 4 }));
     return rows.length > 0 && [(stack || stacks.size > 1) && head, rows];
   }).filter(Boolean);
@@ -254,23 +257,43 @@ function servicesView({ services }, usage) {
     groups.length ? element("table", {}, element("tr", {}, columns.map((name) => element("th", {}, name))), groups) : note(empty)];
 }
 
-/** @type {(logs: Source) => Child} */
-function logLines({ data, error }) {
+/** @type {(line: {at: number, source: ?string, text: string}) => HTMLElement} */
+const logLine = ({ at, source, text }) => element("span", { "data-key": `${at} ${source}` },
+  element("span", { class: "muted" }, `${new Date(at).toLocaleTimeString()} ${source} `), `${text}\n`);
+
+/** @type {(logs: Source, key: string) => Child} */
+function logLines({ data, error }, key) {
   if (error || !data) return note(error ?? "Loading\u2026");
-  const lines = data.lines.filter((line) => matches(`${line.source} ${line.text}`)).map((line) =>
-    [element("span", { class: "muted" }, `${new Date(line.at).toLocaleTimeString()} ${line.source} `), `${line.text}\n`]);
-  return [data.notices.map(note), lines.length ? element("pre", {}, lines) : note("No log lines.")];
+  const lines = data.lines.filter((line) => matches(`${line.source} ${line.text}`)).map(logLine);
+  return [data.notices.map(note), lines.length ? element("pre", { "data-key": key }, lines) : note("No log lines.")];
 }
 
 /** @type {(backups: Source) => Child} */
-function backupList({ data, error }) {
+function backupList({ data, error, at: listed }) {
   if (error || !data) return note(error ?? "Loading\u2026");
-  const rows = data.newest.map(({ id, at, node, bytes }) => [id.slice(0, 8), time(at), node, size(bytes)]);
-  return [data.schedule && note(["Schedule: ", element("code", {}, data.schedule)]), table(["ID", "Time", "Node", "Size"], rows, data.notice ?? "No backups.")];
+  const rows = data.all.map(({ id, service, at, node, bytes, proven }) =>
+    [id.slice(0, 8), time(at), service, node, size(bytes), proven && element("span", { class: "good" }, time(proven))]);
+  return [
+    data.schedule && note(["Schedule: ", element("code", {}, data.schedule)]),
+    table(["ID", "Time", "Service", "Node", "Size", "Proven by a drill"], rows, data.notice ?? "No backups."),
+    rows.length > 0 && note(`As the repository listed them at ${new Date(listed).toLocaleTimeString()}.`),
+  ];
 }
 
-/** @type {(details: Record<string, any>, logs: Source, found: Source, history: Source, backups: Source) => Child} */
-function serviceView({ service, labels, resources, mounts, rollout, revisions, tasks, moreTasks, pending }, logs, found, history, backups) {
+/** @type {(runs: Record<string, any>[], output?: Source) => Child} */
+function runList(runs, output) {
+  const rows = runs.map(({ number, started, ended, result, message }) => [
+    number, time(started), ended && result !== "skipped" && duration(ended - started), status(result), message,
+    result !== "skipped" && button("Output", String(number) === setting("run"), { run: number }),
+  ]);
+  return [
+    heading("Runs"), output && [note(`Output of run ${setting("run")}:`), logLines(output, "run")],
+    table(["Run", "Started", "Duration", "Result", "Message", ""], rows, "No runs yet."),
+  ];
+}
+
+/** @type {(details: Record<string, any>, logs: Source, found: Source, history: Source, backups: Source, output?: Source) => Child} */
+function serviceView({ service, labels, resources, mounts, rollout, revisions, tasks, moreTasks, pending, runs }, logs, found, history, backups, output) {
   return [
     element("h1", {}, service.name, " ", replicas(service)),
     note([service.mode, service.image, pairs(labels)].filter(Boolean).join(" \u00b7 ")),
@@ -280,6 +303,7 @@ function serviceView({ service, labels, resources, mounts, rollout, revisions, t
       element("progress", { max: service.desired || 1, value: rollout.updated }))],
     pending.length > 0 && [heading("Why tasks are pending"), table(["Slot", "Reason", "What would place it"],
       pending.map((task) => [task.slot, task.reason, task.changes.join("; ")]), "")],
+    runs && runList(runs, output),
     charts(history),
     heading("Tasks"),
     table(["Slot", "Node", "Revision", "Desired", "State", "Since", "Message"], tasks.map((task) =>
@@ -294,17 +318,20 @@ function serviceView({ service, labels, resources, mounts, rollout, revisions, t
     heading("Revisions"),
     table(["Revision", "Time", "By", "Image", "Changes", "Reason"], revisions.map((revision) =>
       [revision.number, time(revision.at), revision.by, revision.image, revision.changes.map((line) => element("div", {}, line)), revision.reason]), "None."),
-    heading("Logs"), logLines(logs),
+    heading("Logs"), logLines(logs, "service"),
   ];
 }
 
 /** @type {(listed: {routes: Record<string, any>[], warnings: string[]}) => Child} */
 function routesView({ routes, warnings }) {
-  const rows = routes.map((it) => [it.url, element("a", { href: `#services/${it.serviceId}` }, it.service),
-    it.backends.join(", ") || element("span", { class: "bad" }, "none"), it.issuer, time(it.expires ?? 0), it.message]);
+  const rows = routes.map(({ url, service, serviceId, isRedirect, backends, records, issuer, expires, message }) => [
+    url, element("a", { href: `#services/${serviceId}` }, service),
+    isRedirect ? element("span", { class: "muted" }, "redirect") : backends.join(", ") || element("span", { class: "bad" }, "none"),
+    records, issuer, expires && expires < Date.now() ? element("span", { class: "bad" }, "expired ", time(expires)) : time(expires), message,
+  ]);
   return [
     heading("Routes"), warnings.map((text) => element("p", { class: "warn" }, text)),
-    table(["URL", "Service", "Backends", "Certificate", "Expires", "Message"], rows, "No routes."),
+    table(["URL", "Service", "Backends", "DNS records", "Certificate", "Expires", "Message"], rows, "No routes."),
   ];
 }
 
@@ -328,116 +355,69 @@ function volumesView({ copies, waiting }) {
 
 /** @type {(events: {at: number, type: string, action: string, by: string, attributes: Labels}[], overview: Source) => Child} */
 function eventsView(events, { data }) {
-  if (paging.page === 0) paging.events = events;
+  const page = Math.max(0, Math.floor(Number(setting("page"))) || 0);
+  if (page === 0 || pagedEvents.length === 0) pagedEvents = events;
   const names = new Map([...(data?.nodes ?? []), ...(data?.services ?? [])].map(({ id, name }) => [id, name]));
   const named = (text) => text?.replace(/\b[0-9a-z]{25}\b/g, (id) => names.get(id) ?? id);
-  const found = paging.events.map(({ attributes: { name, ...rest }, ...event }) => {
+  const found = pagedEvents.map(({ attributes: { name, ...rest }, ...event }) => {
     for (const key of Object.keys(rest)) if (rest[key]) delete rest[`${key}.id`];
     return { ...event, name: named(name), details: named(pairs(rest)) };
   }).filter(({ type, action, name, by, details }) => [type, action, name, by, details].some(matches));
 
-  const first = paging.page * EVENTS_PER_PAGE;
+  const first = page * EVENTS_PER_PAGE;
   const rows = found.slice(first, first + EVENTS_PER_PAGE).map(({ at, type, action, name, by, details }) =>
     [time(at), type, TONES[action] ? status(action) : action, name, by, details]);
   const pager = element("p", { id: "pager" }, `${first + 1}\u2013${first + rows.length} of ${found.length} `,
-    button("Newer", first === 0, () => paging.page--), button("Older", first + rows.length >= found.length, () => paging.page++));
+    button("Newer", first === 0, { page: page - 1 }), button("Older", first + rows.length >= found.length, { page: page + 1 }));
   const empty = events.length ? "Nothing matches the filter." : "No events.";
-  return [heading("Events"), rows.length > 0 && pager, table(["Time", "Type", "Event", "Name", "By", "Details"], rows, empty)];
+  const limit = pagedEvents.length >= MAX_EVENTS ? `These are the last ${MAX_EVENTS} events.` : "These events go back at most a day from the dashboard's start.";
+  return [
+    heading("Events"), found.length > 0 && pager, table(["Time", "Type", "Event", "Name", "By", "Details"], rows, empty),
+    first + rows.length >= found.length && note([`${limit} For older ones, run `, element("code", {}, "skep events --since 168h --until 0s")]),
+  ];
 }
 
 /** @type {(drills: {at: number, kind: string, target: string, by: string, verdict: string, report: ?string}[]) => Child} */
 function drillsView(drills) {
-  const reports = drills.map(({ at, kind, target, by, verdict, report }) => element("section", {},
-    element("h2", {}, `Drill ${kind} of ${target}: `, status(verdict)), note([time(at), ` by ${by}`]),
+  const reports = drills.map(({ at, kind, target, by, verdict, report }) => element("section", { "data-key": `${kind} ${target} ${at}` },
+    element("h2", {}, `Drill ${kind} of ${target}: `, status(verdict)), note([time(at), by && ` by ${by}`]),
     report && element("pre", {}, report)));
   return reports.length ? reports.filter((it) => matches(it.textContent)) : note("No drills yet. Try: skep drill task");
 }
 
-/** The paths that the current view reads, the main one first.
- * @type {() => {tab: string, paths: string[], draw: (main: any, ...others: Source[]) => Child}} */
+/** The paths of the output that explains the present problems. @type {(concerns: (problem: Problem) => boolean) => string[]} */
+function failurePaths(concerns) {
+  /** @type {Problem[]} */
+  const problems = sources.get("status")?.data?.problems ?? [];
+  const explained = problems.filter((problem) => EXPLAINED.includes(problem.name) && concerns(problem));
+  return [...new Set(explained.map(({ objectId }) => `services/${objectId}/failure`))].slice(0, MAX_EXPLAINED);
+}
+
+/** The paths that the current view reads, the main one first. `gone` says why its object is missing.
+ * @type {() => {tab: string, paths: string[], draw: (main: any, ...others: Source[]) => Child, gone?: (main: Source) => string}} */
 function route() {
-  const [tab, id] = location.hash.slice(1).split("/");
+  const [tab, id] = location.hash.slice(1).split("?")[0].split("/");
   if (tab === "services" && /^[\w.-]+$/.test(id ?? "")) {
-    return { tab, paths: [`services/${id}`, `services/${id}/logs`, "status", `services/${id}/${span}`, `services/${id}/backups`], draw: serviceView };
+    const run = /^\d+$/.test(setting("run")) && `services/${id}/runs/${setting("run")}/output`;
+    const paths = [`services/${id}`, `services/${id}/logs`, "status", `services/${id}/${span()}`, `services/${id}/backups`];
+    return {
+      tab,
+      paths: [...paths, ...(run ? [run] : []), ...failurePaths(({ objectId, object }) => id === objectId || id === object)],
+      draw: (details, logs, found, history, backups, output) => serviceView(details, logs, found, history, backups, run ? output : undefined),
+      gone: ({ data }) => (data ? "This service was removed" : "There is no such service"),
+    };
   }
   if (tab === "nodes" && /^[\w.-]+$/.test(id ?? "")) {
-    return { tab, paths: ["overview", "usage", "status", `nodes/${id}/${span}`], draw: (...all) => nodeView(id, ...all) };
+    return { tab, paths: ["overview", "usage", "status", `nodes/${id}/${span()}`], draw: (...all) => nodeView(id, ...all) };
   }
   if (tab === "nodes") return { tab, paths: ["overview", "usage"], draw: nodesView };
-  if (tab === "services") return { tab, paths: ["overview", "usage"], draw: servicesView };
+  if (tab === "services") return { tab, paths: ["overview", "usage"], draw: (...all) => [openReleases(), servicesView(...all)] };
   if (tab === "routes") return { tab, paths: ["routes"], draw: routesView };
   if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
-  if (tab === "volumes") return { tab, paths: ["volumes"], draw: volumesView };
+  if (tab === "volumes") {
+    return { tab, paths: ["volumes", "backups"], draw: (volumes, backups) => [volumesView(volumes), heading("Backups"), backupList(backups)] };
+  }
   if (tab === "events") return { tab, paths: ["events", "overview"], draw: eventsView };
   if (tab === "drills") return { tab, paths: ["drills"], draw: drillsView };
-  return { tab: "status", paths: ["status", "overview", "usage"], draw: statusView };
+  return { tab: "status", paths: ["status", "overview", "usage", ...failurePaths(() => true)], draw: statusView };
 }
-
-/** @type {(path: string, source: Source, pause: number) => Promise<void>} */
-async function refresh(path, source, pause) {
-  source.busy = true;
-  const before = [source.text, source.error].join();
-  try {
-    const response = await fetch(`api/${path}`, { signal: AbortSignal.timeout(REQUEST_TIMEOUT_MS) });
-    const text = await response.text();
-    Object.assign(source, response.ok ? { text, data: JSON.parse(text), error: undefined, at: Date.now() } : { error: text });
-  } catch {
-    source.error = "skep dashboard does not respond";
-  }
-  Object.assign(source, { busy: false, next: Date.now() + (source.error ? Math.min(pause, REQUEST_TIMEOUT_MS) : pause) });
-  outdated ||= before !== [source.text, source.error].join();
-  tick();
-}
-
-/** @type {(source: Source, paused: boolean) => void} */
-function showFreshness({ data, error, at }, paused) {
-  const age = Date.now() - at;
-  const banner = /** @type {HTMLElement} */ (document.getElementById("stale"));
-  const since = data ? `Stale: the data is from ${new Date(at).toLocaleTimeString()}` : "No data";
-  const text = error || age > (data?.hasQuorum === false ? REQUEST_TIMEOUT_MS : STALE_MS) ? `${since}. ${error ?? "Waiting for the managers."}` : "";
-  if (banner.textContent !== text) banner.textContent = text;
-  banner.hidden = !text;
-  const state = paused ? "Paused while text is selected" : "Live";
-  /** @type {HTMLElement} */ (document.getElementById("freshness")).textContent = data && !text ? state : "";
-}
-
-/** Starts the requests that are due, and redraws if anything changed. @type {() => void} */
-function tick() {
-  const { tab, paths, draw } = route();
-  for (const path of sources.keys()) if (!paths.includes(path)) sources.delete(path);
-  const [main, ...others] = paths.map((path) => {
-    const source = sources.get(path) ?? { at: Date.now(), next: 0, busy: false };
-    sources.set(path, source);
-    const pause = (path !== paths[0] && SLOW_POLL_MS[path.split("/").at(-1)]) || POLL_MS;
-    if (!source.busy && !document.hidden && Date.now() >= source.next) refresh(path, source, pause);
-    return source;
-  });
-  // A redraw would drop text that is being selected.
-  const selecting = getSelection()?.isCollapsed === false && view.contains(getSelection()?.anchorNode ?? null);
-  showFreshness(main, selecting);
-  if (!outdated || selecting) return;
-  outdated = false;
-  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);
-  // If only the status has failed, the rest of the first page is still shown.
-  const rest = tab === "status" && others[0].data && nodesView(others[0].data, others[1]);
-  view.replaceChildren(element("div", {}, main.data ? draw(main.data, ...others) : main.error ? rest : note("Loading\u2026")));
-}
-
-/** @type {() => void} */
-function redraw() {
-  outdated = true;
-  getSelection()?.anchorNode && view.contains(getSelection().anchorNode) && getSelection().removeAllRanges();
-  tick();
-}
-
-addEventListener("hashchange", () => {
-  filter.value = "";
-  paging.page = 0;
-  redraw();
-});
-filter.addEventListener("input", () => {
-  paging.page = 0;
-  redraw();
-});
-setInterval(tick, POLL_MS / 4);
-tick();

@@ -26,6 +26,8 @@ pub(crate) struct RecentEvents(Mutex<State>);
 struct State {
     /// Newest first.
     events: VecDeque<Event>,
+    /// When each node was removed, and its name. They outlast the limit for events.
+    removed_nodes: Vec<(u64, String)>,
     /// Why the stream is broken, while it is.
     error: Option<String>,
 }
@@ -56,7 +58,13 @@ impl RecentEvents {
         Ok(to_value(Vec::from_iter(events))?)
     }
 
-    /// Returns when a node got its first task of a service after a user had changed that service.
+    pub(crate) fn nodes_removed_since(&self, since: u64) -> Vec<String> {
+        let state = self.lock();
+        let recent = state.removed_nodes.iter().filter(|(at, _)| *at >= since);
+        recent.map(|(_, name)| name.clone()).collect()
+    }
+
+    /// Returns when a node got its first task of a service after a user had changed more than its scale.
     pub(crate) fn deploys_on(&self, node: &str) -> Vec<views::Deploy> {
         let mut changed = BTreeMap::new();
         let mut deploys = Vec::new();
@@ -67,7 +75,12 @@ impl RecentEvents {
                 .iter()
                 .any(|key| attributes.get(*key).is_some_and(|value| value == node));
             if event.kind == EventKind::Service && !event.by.is_empty() {
-                changed.extend(attributes.remove("name").map(|name| (name, at)));
+                let is_scaling = attributes.contains_key("replicas.new")
+                    && !attributes.contains_key("image.new");
+                match attributes.remove("name") {
+                    Some(name) if is_scaling => drop(changed.remove(&name)),
+                    name => changed.extend(name.map(|name| (name, at))),
+                }
             } else if event.action == Action::Assigned
                 && is_here
                 && let Some(label) = attributes.remove("service")
@@ -91,7 +104,7 @@ impl RecentEvents {
                 .as_ref()
                 .is_some_and(|error| error.code == Code::OutOfRange)
             {
-                self.lock().events.clear();
+                *self.lock() = State::default();
                 since = history_start();
             }
             self.lock().error = Some(error.map_or_else(
@@ -122,6 +135,10 @@ impl RecentEvents {
                 .into_iter()
                 .filter_map(|event| Event::try_from(event).ok())
             {
+                if (event.kind, event.action) == (EventKind::Node, Action::Remove) {
+                    let name = event.attributes.to_map().remove("name").unwrap_or_default();
+                    state.removed_nodes.push((event.at.unix_millis(), name));
+                }
                 state.events.push_front(event);
             }
             state.events.truncate(KEPT);

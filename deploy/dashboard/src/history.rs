@@ -1,40 +1,54 @@
 //! Reads the past of a service or a node: its use of resources, and its backups.
 
+use std::time::{Duration, SystemTime};
+
 use anyhow::Result;
 use serde_json::{Value, to_value};
 use skep_client::{Client, Code, rpc};
 use skep_deploy::query;
+use skep_proto::service::Revision;
 use skep_proto::wire;
 
 use crate::events::RecentEvents;
 use crate::views;
 
-/// The newest backups that are listed.
-const MAX_BACKUPS: usize = 10;
-
-pub(crate) async fn of_service(client: &Client, reference: &str, last_hour: bool) -> Result<Value> {
+pub(crate) async fn of_service(
+    client: &Client,
+    reference: &str,
+    last_hour: bool,
+    events: &RecentEvents,
+) -> Result<Value> {
     let service = query::service_of(query::service_entry(client, reference).await?)?;
-    let mut deploys = Vec::new();
-    let mut previous = None;
-    for revision in &service.history {
-        // Scaling is no deploy.
-        if previous.replace(&revision.spec.task) != Some(&revision.spec.task) {
-            deploys.push(views::Deploy {
-                at: revision.at.unix_millis(),
-                label: format!("revision {}", revision.number),
-            });
-        }
+    let query = wire::UsageQuery {
+        service: service.id.to_string(),
+        last_hour,
+        ..Default::default()
+    };
+    let mut history = usage(client, query, deploys(&service.history)).await?;
+    let span = Duration::from_secs(if last_hour { 3600 } else { 24 * 3600 });
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let since = wire::millis(now.saturating_sub(span)).max(service.created.unix_millis());
+    for node in events.nodes_removed_since(since) {
+        let notice = format!("Node {node} was removed, so its part of these figures is missing.");
+        history.notices.push(notice);
     }
-    usage(
-        client,
-        wire::UsageQuery {
-            service: service.id.to_string(),
-            last_hour,
-            ..Default::default()
-        },
-        deploys,
-    )
-    .await
+    Ok(to_value(history)?)
+}
+
+/// Scaling is no deploy. Of the oldest revision that is kept, that is known only if it is the first.
+fn deploys(history: &[Revision]) -> Vec<views::Deploy> {
+    let first = history.first().filter(|revision| revision.number == 1);
+    let pairs = history.array_windows();
+    let later = pairs.filter(|[old, new]| old.spec.task != new.spec.task);
+    let deploy = |revision: &Revision| views::Deploy {
+        at: revision.at.unix_millis(),
+        label: format!("revision {}", revision.number),
+    };
+    first
+        .into_iter()
+        .chain(later.map(|[_, new]| new))
+        .map(deploy)
+        .collect()
 }
 
 pub(crate) async fn of_node(
@@ -48,14 +62,16 @@ pub(crate) async fn of_node(
         last_hour,
         ..Default::default()
     };
-    usage(client, query, events.deploys_on(reference)).await
+    Ok(to_value(
+        usage(client, query, events.deploys_on(reference)).await?,
+    )?)
 }
 
 async fn usage(
     client: &Client,
     query: wire::UsageQuery,
     deploys: Vec<views::Deploy>,
-) -> Result<Value> {
+) -> Result<views::History> {
     let history = client.once().call(rpc::GET_USAGE_HISTORY, &query).await?;
     let points = history.points.iter().map(|point| views::Point {
         at: u64::from(point.start_s) * 1000,
@@ -70,7 +86,7 @@ async fn usage(
             node.name, node.reason
         )
     });
-    Ok(to_value(views::History {
+    Ok(views::History {
         step: u64::from(history.step_s) * 1000,
         points: points.collect(),
         deploys,
@@ -82,44 +98,48 @@ async fn usage(
             disk_used: machine.disk_used,
             disk_total: machine.disk_total,
         }),
-    })?)
+    })
 }
 
-pub(crate) async fn backups(client: &Client, reference: &str) -> Result<Value> {
-    let spec = query::service_of(query::service_entry(client, reference).await?)?.spec;
-    let options = &spec.options().backup;
-    let mut view = views::Backups {
-        schedule: options.schedule.clone(),
-        ..Default::default()
-    };
-    // Listing reads the repository.
-    if spec.task.container.mounts.is_empty() && options.dump.is_none() {
-        return Ok(to_value(view)?);
+/// The backups of one service, or all.
+pub(crate) async fn backups(client: &Client, reference: Option<&str>) -> Result<Value> {
+    let mut view = views::Backups::default();
+    let mut request = wire::ListBackupsRequest::default();
+    if let Some(reference) = reference {
+        let spec = query::service_of(query::service_entry(client, reference).await?)?.spec;
+        let options = &spec.options().backup;
+        view.schedule.clone_from(&options.schedule);
+        request.service.clone_from(&spec.name);
+        // Listing reads the repository.
+        if spec.task.container.mounts.is_empty() && options.dump.is_none() {
+            return Ok(to_value(view)?);
+        }
     }
 
-    let request = wire::ListBackupsRequest {
-        service: spec.name.clone(),
-    };
-    match client.once().call(rpc::LIST_BACKUPS, &request).await {
-        Ok(listed) => {
-            view.newest.extend(
-                listed
-                    .backups
-                    .into_iter()
-                    .rev()
-                    .take(MAX_BACKUPS)
-                    .map(|backup| views::Backup {
-                        at: backup.time_ms,
-                        bytes: backup.sources.values().sum(),
-                        id: backup.id,
-                        node: backup.node,
-                    }),
-            )
-        }
+    let listed = match client.once().call(rpc::LIST_BACKUPS, &request).await {
+        Ok(listed) => listed,
         Err(error) if error.code == Code::FailedPrecondition => {
-            view.notice = Some(error.to_string())
+            view.notice = Some(error.to_string());
+            return Ok(to_value(view)?);
         }
         Err(error) => return Err(error.into()),
+    };
+    for backup in listed.backups.into_iter().rev() {
+        let proof = listed.proofs.get(&backup.service);
+        view.all.push(views::Backup {
+            at: backup.time_ms,
+            bytes: backup.sources.values().sum(),
+            proven: proof
+                .filter(|proof| proof.backup == backup.id)
+                .map(|proof| proof.time_ms),
+            id: backup.id,
+            service: if backup.service.is_empty() {
+                "(cluster)".to_owned()
+            } else {
+                backup.service
+            },
+            node: backup.node,
+        });
     }
     Ok(to_value(view)?)
 }

@@ -5,6 +5,7 @@
 
 mod events;
 mod history;
+mod logs;
 mod queries;
 mod settings;
 mod views;
@@ -21,7 +22,7 @@ use hyper::header::{self, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use skep_client::Client;
+use skep_client::{Client, Code, RpcError};
 use subtle::ConstantTimeEq;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -32,11 +33,14 @@ use events::RecentEvents;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(6);
 /// Without a quorum, the status waits for a leader, and then for the other managers. A backup repository is slow too.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(14);
+/// Longer than an election.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a connection may wait for a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which usually means that descriptors are short.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
+const SCRIPT: &str = "text/javascript; charset=utf-8";
 const TEXT: &str = "text/plain; charset=utf-8";
 /// Only the page's own files may run or load, and the token in its URL goes nowhere else.
 const SECURITY_HEADERS: [(header::HeaderName, &str); 4] = [
@@ -128,17 +132,24 @@ impl Site {
                 include_str!("../page/index.html"),
             ),
             "page.css" => ("text/css; charset=utf-8", include_str!("../page/page.css")),
-            "charts.js" => (
-                "text/javascript; charset=utf-8",
-                include_str!("../page/charts.js"),
-            ),
-            "page.js" => (
-                "text/javascript; charset=utf-8",
-                include_str!("../page/page.js"),
-            ),
+            "charts.js" => (SCRIPT, include_str!("../page/charts.js")),
+            "dom.js" => (SCRIPT, include_str!("../page/dom.js")),
+            "live.js" => (SCRIPT, include_str!("../page/live.js")),
+            "page.js" => (SCRIPT, include_str!("../page/page.js")),
             _ => return self.query(path).await,
         };
         response(StatusCode::OK, kind, file)
+    }
+
+    /// Finds a lost quorum sooner than the status, which waits for an election and then calls the other managers.
+    async fn leader(&self) -> Response<Full<Bytes>> {
+        let read = self.client.once().query(skep_client::rpc::GET_ENCRYPTION);
+        let error = match tokio::time::timeout(LEADER_TIMEOUT, read).await {
+            Ok(Err(error)) if error.is_transient() => format!("Cannot read the cluster: {error}"),
+            Ok(_) => return response(StatusCode::OK, "application/json", "true"),
+            Err(_) => "No quorum, or no connection to the managers: no leader responds".to_owned(),
+        };
+        response(StatusCode::BAD_GATEWAY, TEXT, error)
     }
 
     async fn query(&self, path: &str) -> Response<Full<Bytes>> {
@@ -146,6 +157,8 @@ impl Site {
         let query: BoxFuture<'_, _> = match path.split('/').collect::<Vec<_>>().as_slice() {
             ["api", "overview"] => Box::pin(queries::overview(client)),
             ["api", "status"] => Box::pin(queries::status(client)),
+            ["api", "leader"] => return self.leader().await,
+            ["api", "backups"] => Box::pin(history::backups(client, None)),
             ["api", "usage"] => Box::pin(queries::usage(client)),
             ["api", "routes"] => Box::pin(queries::routes(client)),
             ["api", "jobs"] => Box::pin(queries::jobs(client)),
@@ -153,11 +166,18 @@ impl Site {
             ["api", "drills"] => Box::pin(queries::drills(client)),
             ["api", "events"] => Box::pin(std::future::ready(self.events.list())),
             ["api", "services", id] => Box::pin(queries::service(client, id)),
-            ["api", "services", id, "logs"] => Box::pin(queries::logs(client, id)),
-            ["api", "services", id, "backups"] => Box::pin(history::backups(client, id)),
-            ["api", "services", id, span @ ("day" | "hour")] => {
-                Box::pin(history::of_service(client, id, *span == "hour"))
+            ["api", "services", id, "logs"] => Box::pin(logs::of_service(client, id)),
+            ["api", "services", id, "failure"] => Box::pin(logs::of_failure(client, id)),
+            ["api", "services", id, "runs", run, "output"] => {
+                Box::pin(logs::of_run(client, id, run))
             }
+            ["api", "services", id, "backups"] => Box::pin(history::backups(client, Some(id))),
+            ["api", "services", id, span @ ("day" | "hour")] => Box::pin(history::of_service(
+                client,
+                id,
+                *span == "hour",
+                &self.events,
+            )),
             ["api", "nodes", id, span @ ("day" | "hour")] => {
                 Box::pin(history::of_node(client, id, *span == "hour", &self.events))
             }
@@ -170,6 +190,13 @@ impl Site {
         };
         match tokio::time::timeout(timeout, query).await {
             Ok(Ok(value)) => response(StatusCode::OK, "application/json", value.to_string()),
+            Ok(Err(error))
+                if error
+                    .downcast_ref()
+                    .is_some_and(|cause: &RpcError| cause.code == Code::NotFound) =>
+            {
+                response(StatusCode::NOT_FOUND, TEXT, error.to_string())
+            }
             Ok(Err(error)) => response(
                 StatusCode::BAD_GATEWAY,
                 TEXT,

@@ -21,8 +21,6 @@ use crate::{settings, views};
 const MAX_TASKS: usize = 200;
 /// The pending tasks of a service that are explained. The others usually wait for the same reason.
 const MAX_EXPLAINED: usize = 3;
-/// The newest log lines that are shown.
-const LOG_LINES: usize = 200;
 
 /// The problems, the worst first.
 pub(crate) async fn status(client: &Client) -> Result<Value> {
@@ -39,7 +37,20 @@ pub(crate) async fn status(client: &Client) -> Result<Value> {
         command: problem.command,
         caused_by: problem.caused_by,
     });
+    let releases = status
+        .releases
+        .into_iter()
+        .map(|release| views::OpenRelease {
+            stack: release.stack,
+            number: release.number,
+            phase: release.phase,
+            by: release.by,
+            since: release.since_ms,
+            waits_for: release.waits_for,
+        });
     Ok(to_value(views::ClusterStatus {
+        releases: releases.collect(),
+        backups_version: status.backups_version,
         has_quorum: status.has_quorum,
         manager: status.manager,
         problems: problems.collect(),
@@ -88,7 +99,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
             service: task.service.to_string(),
             slot: task.slot.to_string(),
             node: task.node.map(|node| node.to_string()),
-            state: task.status.state.to_string(),
+            state: state_word(&task),
         })
     });
     let tasks = tasks.collect::<Result<_>>()?;
@@ -209,6 +220,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let nodes = node_states(client).await?;
     let rows = tasks.iter().take(MAX_TASKS);
     Ok(to_value(views::ServiceDetails {
+        runs: runs(client, &service).await?,
         service: summary(&service, counts),
         labels: skep_proto::conceal::settings(&service.spec).labels.to_map(),
         rollout: service.update.as_ref().map(|update| views::Rollout {
@@ -225,6 +237,30 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
         more_tasks: tasks.len().saturating_sub(MAX_TASKS),
         pending: reasons,
     })?)
+}
+
+/// The recent runs of a scheduled job, newest first.
+pub(crate) async fn job_runs(client: &Client, reference: &str) -> Result<Vec<wire::JobRun>> {
+    let request = wire::ListJobsRequest {
+        job: reference.to_owned(),
+    };
+    let jobs = client.once().call(rpc::LIST_JOBS, &request).await?.jobs;
+    Ok(jobs.into_iter().flat_map(|job| job.runs).collect())
+}
+
+async fn runs(client: &Client, service: &Service) -> Result<Option<Vec<views::Run>>> {
+    if !service.spec.is_scheduled() {
+        return Ok(None);
+    }
+    let runs = job_runs(client, &service.id.to_string()).await?;
+    let rows = runs.into_iter().map(|run| views::Run {
+        number: run.number,
+        started: run.started_ms,
+        ended: run.ended_ms,
+        result: run.status().word(),
+        message: run.message,
+    });
+    Ok(Some(rows.collect()))
 }
 
 async fn node_states(client: &Client) -> Result<BTreeMap<NodeId, NodeState>> {
@@ -273,9 +309,18 @@ fn task_row(task: &Task, node: &str, nodes: &BTreeMap<NodeId, NodeState>) -> vie
         state: if is_lost && !task.status.state.ended() {
             "unknown".to_owned()
         } else {
-            task.status.state.to_string()
+            state_word(task)
         },
         message: error_or(task, &task.status.message),
+    }
+}
+
+/// A task that waits for its restart delay is "ready", which sounds as if all were well.
+fn state_word(task: &Task) -> String {
+    if task.start_at.is_some() && task.desired == TaskState::Ready && !task.status.state.ended() {
+        "restarting".to_owned()
+    } else {
+        task.status.state.to_string()
     }
 }
 
@@ -298,56 +343,11 @@ async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
     })
 }
 
-/// The newest log lines of a service, oldest first.
-pub(crate) async fn logs(client: &Client, reference: &str) -> Result<Value> {
-    use wire::logs_answer::What;
-    let range = wire::LogRange {
-        tail: u64::try_from(LOG_LINES).ok(),
-        ..Default::default()
-    };
-    let request = wire::LogsRequest {
-        references: vec![reference.to_owned()],
-        range: Some(range),
-        tasks: false,
-    };
-    let mut stream = client.once().stream(rpc::CLUSTER_LOGS, &request).await?;
-    let (mut sources, mut records, mut notices) = (BTreeMap::new(), Vec::new(), Vec::new());
-    while let Some(response) = stream.message().await? {
-        match response.what {
-            Some(What::Source(it)) => {
-                drop(sources.insert(it.number, format!("{}@{}", it.name, it.node_name)))
-            }
-            Some(What::Records(more)) => {
-                records.extend(more.records);
-                records.sort_by_key(|record| record.at_ns);
-                records.drain(..records.len().saturating_sub(LOG_LINES));
-            }
-            Some(What::Notice(text)) => notices.push(text),
-            None => {}
-        }
-    }
-    let lines = records.iter().map(|record| views::LogLine {
-        at: record.at_ns / 1_000_000,
-        source: sources.get(&record.source).cloned(),
-        text: plain_text(&record.line),
-    });
-    Ok(to_value(views::Logs {
-        lines: lines.collect(),
-        notices,
-    })?)
-}
-
-/// Returns a log line without its end and without terminal escape sequences, such as colours.
-fn plain_text(line: &[u8]) -> String {
-    let text = String::from_utf8_lossy(line);
-    anstream::adapter::strip_str(text.trim_end_matches('\n')).to_string()
-}
-
 /// The stored drills with their reports, newest first.
 pub(crate) async fn drills(client: &Client) -> Result<Value> {
-    let listed = client.once().query(rpc::LIST_DRILLS).await;
+    let listed = client.once().query(rpc::LIST_DRILLS).await?;
     let mut drills = Vec::new();
-    for entry in listed?.drills {
+    for entry in listed.drills {
         drills.push((
             wire::message::<_, Drill>(entry.drill, "drill")?,
             entry.state,
@@ -368,7 +368,17 @@ pub(crate) async fn drills(client: &Client) -> Result<Value> {
             report: report.as_ref().map(drill::text),
         }
     });
-    Ok(to_value(Vec::from_iter(rows))?)
+    let checks = listed.checks.into_iter().map(|check| views::Drill {
+        at: check.ended_ms,
+        kind: check.kind,
+        target: check.target,
+        by: check.by,
+        verdict: check.verdict,
+        report: Some(check.summary),
+    });
+    let mut rows = Vec::from_iter(rows.chain(checks));
+    rows.sort_by_key(|row| std::cmp::Reverse(row.at));
+    Ok(to_value(rows)?)
 }
 
 /// The routes, with their backends and certificates.
@@ -378,7 +388,9 @@ pub(crate) async fn routes(client: &Client) -> Result<Value> {
         url: route.url,
         service: route.service,
         service_id: route.service_id,
-        backends: route.backends,
+        is_redirect: route.is_redirect,
+        backends: route.backend_names,
+        records: route.records,
         issuer: route.issuer,
         expires: route.expires_ms,
         message: route.message,
@@ -456,13 +468,5 @@ mod tests {
         let rows = serde_json::to_value(rows).unwrap();
         assert_eq!(rows["copies"][0]["status"], "outdated");
         assert_eq!(rows["copies"][0]["users"][0], "db.1");
-    }
-
-    #[test]
-    fn a_log_line_loses_its_colours_and_keeps_its_text() {
-        assert_eq!(
-            super::plain_text("\x1b[1;32mINFO\x1b[0m\t<b>é\n".as_bytes()),
-            "INFO\t<b>é"
-        );
     }
 }

@@ -4,9 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::time::Duration;
 
 use skep_proto::conceal;
 use skep_proto::spec::{Mode, Mount, MountSource, ServiceSpec};
+use skep_proto::unit::duration_text;
 
 use crate::views;
 
@@ -81,6 +83,11 @@ fn values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
         let access = if mount.read_only { ", read-only" } else { "" };
         show(&format!("Mount {}", mount.target), source(mount) + access);
     }
+    for (name, value) in policies(spec).into_iter().chain(container_settings(spec)) {
+        if !value.is_empty() {
+            show(&name, value);
+        }
+    }
     for (name, value) in &spec.labels {
         let is_public = conceal::label(name, value) == *value;
         let kind = if is_public {
@@ -91,6 +98,92 @@ fn values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
         all.insert(format!("Label {name}"), kind(value.clone()));
     }
     all
+}
+
+/// Returns the name of a variant as flags spell it: `StartFirst` is `start-first`.
+fn word(variant: impl Debug) -> String {
+    let mut word = String::new();
+    for letter in format!("{variant:?}").chars() {
+        if letter.is_uppercase() && !word.is_empty() {
+            word.push('-');
+        }
+        word.push(letter.to_ascii_lowercase());
+    }
+    word
+}
+
+fn text_of(value: Option<impl ToString>) -> String {
+    value.map(|value| value.to_string()).unwrap_or_default()
+}
+
+fn list_of(values: impl IntoIterator<Item = impl ToString>) -> String {
+    Vec::from_iter(values.into_iter().map(|value| value.to_string())).join(", ")
+}
+
+/// Where tasks run, and how they are replaced. A setting that is not set is empty.
+fn policies(spec: &ServiceSpec) -> Vec<(String, String)> {
+    let (task, restart) = (&spec.task, &spec.task.restart);
+    let ports = spec.ports.iter().map(|port| {
+        let address = text_of(port.address.map(|address| format!("{address}:")));
+        let (protocol, mode) = (word(port.protocol), word(port.mode));
+        format!(
+            "{address}{}:{}/{protocol} ({mode})",
+            text_of(port.published),
+            port.target
+        )
+    });
+    let named = [
+        ("Ports", list_of(ports)),
+        ("Endpoint mode", word(spec.endpoint)),
+        ("Constraints", list_of(&task.constraints)),
+        ("Spread", list_of(&task.spread)),
+        ("Replicas per node", text_of(task.max_per_node)),
+        ("Restart condition", word(restart.condition)),
+        ("Restart delay", duration_text(restart.delay)),
+        ("Restart attempts", text_of(restart.max_attempts)),
+        ("Restart window", duration_text(restart.window)),
+        ("Lost after", text_of(spec.lost_after.map(duration_text))),
+        (
+            "Log driver",
+            text_of(task.log.as_ref().map(|driver| &driver.name)),
+        ),
+    ];
+    let mut all = Vec::from(named.map(|(name, value)| (name.to_owned(), value)));
+    for (kind, config) in [("Update", &spec.update), ("Rollback", &spec.rollback)] {
+        let named = [
+            ("parallelism", config.parallelism.to_string()),
+            ("delay", duration_text(config.delay)),
+            ("failure action", word(config.failure_action)),
+            ("monitor", duration_text(config.monitor)),
+            (
+                "failure ratio",
+                (f64::from(config.max_failure_millionths) / 1e6).to_string(),
+            ),
+            ("order", word(config.order)),
+            (
+                "deadline",
+                text_of(config.progress_deadline.map(duration_text)),
+            ),
+        ];
+        all.extend(named.map(|(name, value)| (format!("{kind} {name}"), value)));
+    }
+    all
+}
+
+fn container_settings(spec: &ServiceSpec) -> Vec<(String, String)> {
+    let container = &spec.task.container;
+    let health = container.health.clone().unwrap_or_default();
+    let time = |time: Option<Duration>| text_of(time.map(duration_text));
+    let named = [
+        ("Health interval", time(health.interval)),
+        ("Health timeout", time(health.timeout)),
+        ("Health retries", text_of(health.retries)),
+        ("Health start period", time(health.start_period)),
+        ("Health start interval", time(health.start_interval)),
+        ("Stop grace period", duration_text(container.stop_grace)),
+        ("Read-only", container.read_only.to_string()),
+    ];
+    named.map(|(name, value)| (name.to_owned(), value)).into()
 }
 
 fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
@@ -115,22 +208,24 @@ fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
     hide("Command", &command);
     hide("User", &(&container.user, &container.groups));
     hide("Container labels", &container.labels);
-    hide("Health check", &container.health);
+    hide(
+        "Health command",
+        &container
+            .health
+            .as_ref()
+            .and_then(|health| health.test.as_ref()),
+    );
     hide(
         "Privileges",
-        &(
-            &container.privileges,
-            &container.namespaces,
-            container.read_only,
-        ),
+        &(&container.privileges, &container.namespaces),
     );
     hide(
         "Host names or DNS",
         &(&container.hostname, &container.hosts, &container.dns),
     );
     hide(
-        "Stop settings",
-        &(container.stop_signal, container.stop_grace, container.init),
+        "Stop signal or init",
+        &(container.stop_signal, container.init),
     );
     hide("Hooks", &(&container.post_start, &container.pre_stop));
     hide(
@@ -142,23 +237,17 @@ fn hidden_values(spec: &ServiceSpec) -> BTreeMap<String, Value> {
             container.shm_size,
         ),
     );
-    hide("Networks", &(&task.networks, spec.endpoint));
-    hide("Ports", &spec.ports);
+    hide("Networks", &task.networks);
+    hide("Generic resources", &task.generic);
+    hide("Fencing", &task.fenced);
     hide(
-        "Placement",
-        &(
-            &task.constraints,
-            &task.spread,
-            task.max_per_node,
-            &task.generic,
-        ),
+        "Log options",
+        &task
+            .log
+            .as_ref()
+            .map(|driver| &driver.options)
+            .filter(|options| !options.is_empty()),
     );
-    hide(
-        "Restart policy",
-        &(&task.restart, task.fenced, spec.lost_after),
-    );
-    hide("Update settings", &(&spec.update, &spec.rollback));
-    hide("Log driver", &task.log);
     all
 }
 
@@ -173,6 +262,7 @@ pub(crate) fn changes(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
                 format!("{name}: {old} \u{2192} {new}")
             }
             (None, Some(Value::Shown(new))) => format!("{name} added: {new}"),
+            (Some(Value::Shown(old)), None) => format!("{name} removed: {old}"),
             (None, _) => format!("{name} added"),
             (_, None) => format!("{name} removed"),
             _ => format!("{name} changed"),
@@ -209,6 +299,8 @@ mod tests {
         new.task.container.env = vec!["A=hunter2".into()];
         new.task.container.args = vec!["-phunter2".into()];
         new.task.limits.memory = Some(64 << 20);
+        new.update.order = skep_proto::spec::UpdateOrder::StartFirst;
+        old.update.order = skep_proto::spec::UpdateOrder::StopFirst;
         new.labels
             .insert("skep.backup-dump".into(), "dump -phunter2".into());
         assert_eq!(
@@ -218,6 +310,7 @@ mod tests {
                 "Image: web:1 \u{2192} web:2",
                 "Label skep.backup-dump added",
                 "Memory limit added: 64 MiB",
+                "Update order: stop-first \u{2192} start-first",
                 "Variable A changed",
                 "Variable B removed"
             ]

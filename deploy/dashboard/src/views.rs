@@ -11,6 +11,21 @@ pub struct ClusterStatus {
     pub has_quorum: bool,
     pub manager: String,
     pub problems: Vec<Problem>,
+    pub releases: Vec<OpenRelease>,
+    /// It changes with the backups.
+    pub backups_version: u64,
+}
+
+/// A deploy, rollback or removal of a stack that has not ended.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct OpenRelease {
+    pub stack: String,
+    pub number: u64,
+    pub phase: String,
+    pub by: String,
+    pub since: u64,
+    pub waits_for: String,
 }
 
 /// A problem as `skep status` lists it.
@@ -104,6 +119,18 @@ pub struct ServiceDetails {
     pub tasks: Vec<Task>,
     pub more_tasks: usize,
     pub pending: Vec<Pending>,
+    /// Only for a scheduled job.
+    pub runs: Option<Vec<Run>>,
+}
+
+/// A run of a scheduled job.
+#[derive(Serialize)]
+pub struct Run {
+    pub number: u64,
+    pub started: u64,
+    pub ended: Option<u64>,
+    pub result: String,
+    pub message: String,
 }
 
 /// An update from one revision to another.
@@ -150,7 +177,7 @@ pub struct Pending {
 }
 
 /// The response of `api/services/ID/logs`.
-#[derive(Serialize)]
+#[derive(Serialize, Default)]
 pub struct Logs {
     pub lines: Vec<LogLine>,
     pub notices: Vec<String>,
@@ -188,7 +215,9 @@ pub struct Route {
     pub url: String,
     pub service: String,
     pub service_id: String,
+    pub is_redirect: bool,
     pub backends: Vec<String>,
+    pub records: String,
     pub issuer: String,
     pub expires: Option<u64>,
     pub message: String,
@@ -291,11 +320,12 @@ pub struct Machine {
     pub disk_total: u64,
 }
 
-/// The response of `api/services/ID/backups`.
+/// The response of `api/backups` and `api/services/ID/backups`.
 #[derive(Serialize, Default)]
 pub struct Backups {
     pub schedule: Option<String>,
-    pub newest: Vec<Backup>,
+    /// Newest first.
+    pub all: Vec<Backup>,
     pub notice: Option<String>,
 }
 
@@ -303,6 +333,9 @@ pub struct Backups {
 pub struct Backup {
     pub id: String,
     pub at: u64,
+    pub service: String,
     pub node: String,
     pub bytes: u64,
+    /// When a drill has restored it.
+    pub proven: Option<u64>,
 }

@@ -124,6 +124,14 @@ impl wire::drills_server::Drills for Control {
         request: Request<wire::ListDrillsRequest>,
     ) -> RpcResult<wire::ListDrillsAnswer> {
         let message = request.into_inner();
+        let mut checks = super::drill_checks::list(&self.read().await?);
+        if let Some(reference) = &message.reference {
+            checks.retain(|check| check.id == *reference);
+            if !checks.is_empty() {
+                let drills = Vec::new();
+                return Ok(Response::new(wire::ListDrillsAnswer { drills, checks }));
+            }
+        }
         let (state, drills) = self.drills_kept(message.reference.as_deref()).await?;
         let now = self.store.now();
         let entries = drills.iter().map(|drill| wire::DrillEntry {
@@ -133,6 +141,7 @@ impl wire::drills_server::Drills for Control {
         });
         Ok(Response::new(wire::ListDrillsAnswer {
             drills: entries.collect(),
+            checks,
         }))
     }
 }

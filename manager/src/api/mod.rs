@@ -6,6 +6,7 @@
 
 mod backups;
 mod drain;
+mod drill_checks;
 mod drills;
 mod drills_rpc;
 mod encryption;

@@ -134,6 +134,13 @@ impl Control {
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),
             service_statuses: statuses.collect(),
+            releases: super::stacks::open_releases(state),
+            backups_version: state
+                .backup_records()
+                .values()
+                .map(|record| record.version)
+                .max()
+                .unwrap_or(0),
         }
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 use skep_proto::token::TokenRole;
 use skep_proto::wire;
@@ -22,7 +23,7 @@ use crate::actor;
 use crate::plan::routes::sites;
 use crate::plan::routes::traefik::with_options;
 use crate::raft_store::wall_time;
-use crate::routes::{self, Backends, Served, Settings, certificates, migration, pem};
+use crate::routes::{self, Backend, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
 use crate::state::{Answer, Operation, State};
 
@@ -53,11 +54,21 @@ impl Routing for Control {
                 it.obstacle(&state, self.store.now())
                     .unwrap_or_else(|| "being issued".to_owned())
             });
+            let tasks = distinct(backends, route);
             wire::RouteEntry {
                 url: route.url(),
                 service: service.spec.name.clone(),
                 service_id: service.id.to_string(),
-                backends: addresses(backends, route),
+                backends: tasks
+                    .iter()
+                    .map(|backend| backend.address.to_string())
+                    .collect(),
+                backend_names: tasks
+                    .iter()
+                    .map(|backend| task_name(&state, service, backend))
+                    .collect(),
+                is_redirect: route.port == 0,
+                records: crate::plan::routes::dns::describe(&state, &route.host),
                 issuer: order.map_or("", |it| it.issuer.word()).to_owned(),
                 expires_ms: issued.map(|it| it.not_after.unix_millis()),
                 message: message.unwrap_or_default(),
@@ -188,7 +199,7 @@ impl Routing for Control {
 }
 
 /// Whether a call has come over the daemon's socket, or with an administrator's token.
-fn is_administrator(state: &State, metadata: &MetadataMap) -> bool {
+pub(super) fn is_administrator(state: &State, metadata: &MetadataMap) -> bool {
     let caller = metadata
         .get(actor::HEADER)
         .and_then(|value| value.to_str().ok());
@@ -307,14 +318,24 @@ impl Control {
     }
 }
 
-/// One address for each task. A former port follows the task's own, if that is still tried.
-fn addresses(backends: &Backends, route: &Route) -> Vec<String> {
+/// One backend for each task. A former port follows the task's own, if that is still tried.
+fn distinct(backends: &Backends, route: &Route) -> Vec<Backend> {
     let mut backends = Vec::from_iter(backends.of_route(route));
     backends.dedup_by_key(|backend| backend.task);
     backends
-        .iter()
-        .map(|backend| backend.address.to_string())
-        .collect()
+}
+
+fn task_name(state: &State, service: &Service, backend: &Backend) -> String {
+    let Some((task, node)) = state
+        .task(backend.task)
+        .and_then(|task| Some((task, task.node?)))
+    else {
+        return backend.address.to_string();
+    };
+    match task.slot {
+        Slot::Replica(number) => format!("{}.{number}@{}", service.spec.name, state.host(node)),
+        Slot::Node(_) => format!("{}@{}", service.spec.name, state.host(node)),
+    }
 }
 
 #[cfg(test)]

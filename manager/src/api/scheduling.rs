@@ -150,6 +150,11 @@ impl Scheduling for Control {
                 refusals,
             });
         }
+        // A token that may only read changes nothing.
+        if super::routes::is_administrator(&state, request.metadata()) {
+            self.record_capacity_drill(&request.get_ref().by, &losses)
+                .await;
+        }
         Ok(Response::new(wire::PredictLossesResponse { losses }))
     }
 }

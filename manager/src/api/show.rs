@@ -17,7 +17,7 @@ use super::Control;
 use super::rollout::ChangeOutcome;
 use crate::leader::LiveState;
 use crate::plan::stop::{Conditions, Guard};
-use crate::plan::{ServiceSummary, service_summary, task_counts, why};
+use crate::plan::{ServiceSummary, service_summary, shown_counts, why};
 use crate::state::{State, VolumeUser};
 
 /// A range of taken ports is reported by its first ones.
@@ -34,7 +34,7 @@ pub(super) fn service_entry(
     shown: &Service,
     counted: Option<&Service>,
 ) -> wire::ServiceEntry {
-    let summary = counted.map(|it| task_counts(state, it));
+    let summary = counted.map(|service| shown_counts(state, service));
     wire::ServiceEntry {
         service: Some(wire::Service::from(shown)),
         running: summary.as_ref().map_or(0, |it| it.running),
@@ -71,6 +71,9 @@ pub(super) fn task(state: &State, guard: &mut Guard<'_>, task: &Task) -> wire::T
 pub(super) fn watched(state: &State, guard: &mut Guard<'_>, task: &Task) -> wire::TaskEntry {
     let node = task.node.and_then(|id| state.node(id));
     let mut shown = wire::Task::from(task);
+    if let Some(status) = &mut shown.status {
+        status.error = skep_proto::text::without_error_numbers(&status.error);
+    }
     let silent = node.filter(|node| node.status.state == NodeState::Down);
     if let (Some(node), Some(status)) = (silent, shown.status.as_mut())
         && !task.status.state.ended()

@@ -306,6 +306,22 @@ fn set_rollback(state: &State, spec: &mut ReleaseSpec, number: u64) -> Result<()
     Ok(())
 }
 
+pub(super) fn open_releases(state: &State) -> Vec<wire::OpenRelease> {
+    let releases = state.busy_stacks().flat_map(|stack| state.releases(stack));
+    let open = releases.filter(|release| release.is_open()).map(|release| {
+        let phase = write_phase(release.phase).as_str_name();
+        wire::OpenRelease {
+            stack: release.spec.stack.clone(),
+            number: release.number,
+            phase: phase.trim_prefix("RELEASE_PHASE_").to_lowercase(),
+            by: release.spec.by.clone(),
+            since_ms: release.spec.created.unix_millis(),
+            waits_for: waits_for(state, release),
+        }
+    });
+    open.collect()
+}
+
 fn show(state: &State, release: &Release) -> wire::Release {
     let spec = &release.spec;
     let revisions = release

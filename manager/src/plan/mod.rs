@@ -87,8 +87,8 @@ pub use pool::{NetworkError, new_network};
 pub(crate) use ports::cluster_ports;
 pub use prediction::{Prediction, predict_loss};
 pub use pulls::{Pull, PullProgress, Pulls};
-pub(crate) use summary::task_counts;
 pub use summary::{ServiceSummary, service_summary};
+pub(crate) use summary::{shown_counts, task_counts};
 pub(crate) use update::conversion::{interruption_risk, rollback_risk};
 pub use update::{
     Author, BeforeError, CanaryError, RollbackError, aborted, earlier, first_revision, job_before,

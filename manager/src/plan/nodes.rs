@@ -161,10 +161,7 @@ fn status_changes(draft: &Draft<'_>) -> Vec<(NodeId, NodeStatus)> {
         };
         let (state, message) = match live.session {
             SessionState::Open => (NodeState::Up, String::new()),
-            SessionState::Silent => {
-                let deadline = node_loss::period(&draft.state);
-                (NodeState::Down, format!("no heartbeat for {deadline:?}"))
-            }
+            SessionState::Silent => (NodeState::Down, "no heartbeat".to_owned()),
             SessionState::DiskFault => (NodeState::Down, "it cannot write to its disk".to_owned()),
             SessionState::Left => (NodeState::Down, "it left".to_owned()),
             SessionState::Away | SessionState::Opening => continue,

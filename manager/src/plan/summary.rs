@@ -63,6 +63,19 @@ pub(crate) fn task_counts(state: &State, service: &Service) -> ServiceSummary {
     summary
 }
 
+/// Like [`task_counts`], for users. A global task that waits for its lost node is missing, although no rollout waits for it.
+pub(crate) fn shown_counts(state: &State, service: &Service) -> ServiceSummary {
+    let mut summary = task_counts(state, service);
+    if service.spec.mode == Mode::Global {
+        let lost = state.down_nodes().filter(|node| {
+            let mut tasks = state.tasks_in(service.id, Slot::Node(node.id));
+            tasks.any(|task| task.desired <= TaskState::Running && !task.status.state.ended())
+        });
+        summary.desired = summary.desired.saturating_add(number(lost.count()));
+    }
+    summary
+}
+
 /// Whether a task has the newest spec, or an update kept it because its replacement failed.
 fn is_up_to_date(service: &Service, task: &Task) -> bool {
     let left = |update: &Update| update.state.finished() && update.failed.contains(&task.slot);

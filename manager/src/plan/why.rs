@@ -468,9 +468,9 @@ fn other_reason(
         let failed = state
             .restarts(task.service, task.slot)
             .map_or(0, |it| it.failed);
-        let wait = start.since(now);
+        let seconds = start.since(now).as_secs_f64().ceil();
         return format!(
-            "it starts in {wait:?}: the delay after {} in a row",
+            "it starts in {seconds}s: the delay after {} in a row",
             plural(usize::try_from(failed).unwrap_or(usize::MAX), "failure")
         );
     }

@@ -1,10 +1,12 @@
 //! The rules for nodes and their machines. Pure.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use skep_proto::host_problem::HostProblem;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState, Role};
+use skep_proto::unit::duration_text;
 
 use super::kind;
 use super::report::{Report, Subject, listed, node_reference};
@@ -41,7 +43,13 @@ fn down(report: &mut Report<'_>, node: &Node) {
     let (state, name) = (report.state, &node.description.hostname);
     let mut cause = match node.status.message.as_str() {
         "" => "it has not connected to a manager".to_owned(),
-        message => message.to_owned(),
+        message => {
+            let seconds = report.facts.now.since(node.status.since).as_secs();
+            format!(
+                "{message}; down for {}",
+                duration_text(Duration::from_secs(seconds))
+            )
+        }
     };
     if state.serving_since(node.id).is_some() {
         cause.push_str("; its containers still answer");

@@ -180,7 +180,7 @@ impl Reported<'_> {
 
 /// Returns a text of limited length without control characters. It keeps its end, where a trace has its error.
 fn one_line(text: &str) -> String {
-    let mut line = text.replace(char::is_control, " ");
+    let mut line = skep_proto::text::without_error_numbers(text).replace(char::is_control, " ");
     if line.len() > MAX_TEXT_BYTES {
         let half = MAX_TEXT_BYTES / 2;
         let middle = line.floor_char_boundary(half)..line.ceil_char_boundary(line.len() - half);

@@ -235,6 +235,12 @@ fn crash_loop(report: &mut Report<'_>, service: &Service, witness: Witness<'_>, 
             "to see each attempt",
             format!("skep service ps --no-trunc {name}"),
         )
+    } else if task_counts(report.state, service).desired > 1 {
+        // The other tasks would push its output out of the service's log.
+        (
+            "to see its output",
+            format!("skep task logs --tail 20 {}", task.id),
+        )
     } else {
         (
             "to see its output",
@@ -267,7 +273,7 @@ fn not_running(
     } else {
         &explanation.reason
     };
-    let counts = task_counts(state, service);
+    let counts = plan::shown_counts(state, service);
     let mut cause = format!(
         "{} of {} tasks run; {name}: {reason}",
         counts.running, counts.desired

@@ -6,6 +6,7 @@
 mod access;
 pub(crate) mod backups;
 mod conditions;
+mod drills;
 mod encryption;
 mod entry;
 mod jobs;
@@ -163,6 +164,10 @@ fn write_operation(operation: &Operation) -> stored::Operation {
             token_suspension: Some(access::write_suspension(*token, *suspended)),
             ..stored::Operation::default()
         },
+        Operation::AddCapacityDrill(drill) => stored::Operation {
+            capacity_drill: Some(drill.into()),
+            ..stored::Operation::default()
+        },
         Operation::FilterAllPorts => stored::Operation {
             filter_all_ports: true,
             ..stored::Operation::default()
@@ -238,6 +243,9 @@ fn read_operation(stored: stored::Operation) -> Result<Operation, RecordError> {
         let token = wire::id(&record.token, "token")?;
         return Ok(Operation::SetSuspended(token, record.suspended));
     }
+    if let Some(drill) = stored.capacity_drill {
+        return Ok(Operation::AddCapacityDrill(drill.into()));
+    }
     if stored.filter_all_ports {
         return Ok(Operation::FilterAllPorts);
     }
@@ -292,6 +300,7 @@ pub(crate) fn encode_snapshot_object(object: &SnapshotObject) -> Vec<u8> {
         SnapshotObject::SuspendedToken(id) => {
             Content::TokenSuspension(access::write_suspension(*id, true))
         }
+        SnapshotObject::CapacityDrill(drill) => Content::CapacityDrill(drill.into()),
         SnapshotObject::UnfilteredPort(port) => Content::UnfilteredPort(access::write_port(*port)),
         SnapshotObject::Stack(record) => Content::Stack(stacks::write(record)),
         SnapshotObject::Turn(turn) => Content::Turn(turns::write(turn)),
@@ -335,6 +344,7 @@ pub(crate) fn decode_snapshot_object(bytes: &[u8]) -> Result<SnapshotObject, Rec
         Some(Content::TokenSuspension(record)) => {
             SnapshotObject::SuspendedToken(wire::id(&record.token, "token")?)
         }
+        Some(Content::CapacityDrill(drill)) => SnapshotObject::CapacityDrill(drill.into()),
         Some(Content::UnfilteredPort(record)) => {
             SnapshotObject::UnfilteredPort(access::read_port(&record)?)
         }

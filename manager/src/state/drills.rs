@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_proto::drill::{Drill, DrillKind};
 use skep_proto::ids::{DrillId, NodeId};
 use skep_proto::task::Task;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
 use super::State;
 
@@ -14,7 +14,28 @@ pub(crate) const DRILLS_KEPT: usize = 16;
 /// The exit code after SIGKILL.
 const KILLED: i32 = 137;
 
+/// The result of `skep drill capacity`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct CapacityDrill {
+    pub(crate) at: WallTime,
+    pub(crate) by: String,
+    /// What the nodes were grouped by; empty for single nodes.
+    pub(crate) key: String,
+    /// The nodes or groups whose loss the cluster would not survive.
+    pub(crate) failed: Vec<String>,
+}
+
 impl State {
+    pub(crate) fn capacity_drills(&self) -> &[CapacityDrill] {
+        &self.capacity_drills
+    }
+
+    pub(super) fn add_capacity_drill(&mut self, drill: CapacityDrill) {
+        let drills = Arc::make_mut(&mut self.capacity_drills);
+        drills.push(drill);
+        drills.drain(..drills.len().saturating_sub(DRILLS_KEPT));
+    }
+
     /// Returns a drill by id.
     pub fn drill(&self, id: DrillId) -> Option<&Arc<Drill>> {
         self.drills.get(&id)
@@ -65,7 +86,6 @@ mod tests {
     use skep_proto::node::{
         Availability, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
     };
-    use skep_proto::time::WallTime;
 
     use super::*;
     use crate::state::{Change, Entry, Outcome};

@@ -71,6 +71,7 @@ pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
 pub use conditions::UpdateCondition;
+pub use drills::CapacityDrill;
 pub(crate) use drills::DRILLS_KEPT;
 pub use encryption::EncryptionSetting;
 pub use endpoint::local_endpoint;
@@ -126,6 +127,8 @@ pub struct State {
     /// The published ports that an upgrade has left outside the firewalls of the nodes.
     unfiltered_ports: OrdSet<ServicePort>,
     drills: OrdMap<DrillId, Arc<Drill>>,
+    /// Oldest first.
+    capacity_drills: Arc<Vec<CapacityDrill>>,
     /// Addresses of nodes on the ingress network.
     gateways: OrdMap<NodeId, Ipv4Addr>,
     /// Standalone containers on overlays.
@@ -168,6 +171,8 @@ pub enum Operation {
     AllowFailureLogs(TokenId),
     /// Suspends a token, or readmits it.
     SetSuspended(TokenId, bool),
+    /// Keeps the result of a capacity drill.
+    AddCapacityDrill(CapacityDrill),
     /// Lets the firewalls of the nodes apply to the ports that an upgrade has left open.
     FilterAllPorts,
     /// A change to the settings or certificates of routes.
@@ -227,6 +232,10 @@ impl State {
             Operation::Volume(operation) => self.apply_volume_operation(operation),
             Operation::PutJob(id, job) => self.put_job(*id, job, entry),
             Operation::AllowFailureLogs(token) => self.allow_failure_logs(*token),
+            Operation::AddCapacityDrill(drill) => {
+                self.add_capacity_drill(drill.clone());
+                Ok(())
+            }
             Operation::SetSuspended(token, suspended) => self.set_suspended(*token, *suspended),
             Operation::FilterAllPorts => {
                 self.unfiltered_ports.clear();
@@ -260,6 +269,7 @@ pub(crate) enum SnapshotObject {
     Job(ServiceId, Arc<Job>),
     FailureLogToken(TokenId),
     SuspendedToken(TokenId),
+    CapacityDrill(CapacityDrill),
     UnfilteredPort(ServicePort),
     Stack(stacks::StackRecord),
     Turn(Arc<Turn>),
@@ -304,6 +314,12 @@ impl State {
                 }),
             )
             .chain(self.condition_records())
+            .chain(
+                self.capacity_drills()
+                    .iter()
+                    .cloned()
+                    .map(SnapshotObject::CapacityDrill),
+            )
             .chain(self.turns().cloned().map(SnapshotObject::Turn))
             .chain(self.stack_records().map(SnapshotObject::Stack))
             .chain(settings.map(SnapshotObject::VolumeSettings))
@@ -325,6 +341,7 @@ impl State {
                 SnapshotObject::FailureLogToken(id) => {
                     state.failure_log_tokens.insert(id);
                 }
+                SnapshotObject::CapacityDrill(drill) => state.add_capacity_drill(drill),
                 SnapshotObject::SuspendedToken(id) => {
                     state.suspended_tokens.insert(id);
                 }

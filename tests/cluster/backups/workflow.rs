@@ -32,6 +32,7 @@ fn a_backup_passes_its_drill_and_is_restored_on_another_node() {
     let report = site.ok("drill restore db -- /bin/busybox grep first /rows/mark");
     assert!(report.contains(&format!("PASSED: backup {id}")), "{report}");
     assert_eq!(site.ok("service ls --format {{.Name}}"), "db\n");
+    assert_eq!(site.ok("drill ls --format {{.Kind}}"), "restore\n");
     assert_eq!(site.ok("volume ls -q"), "db-rows\n");
     assert_eq!(site.task("db")["id"], before["id"]);
 

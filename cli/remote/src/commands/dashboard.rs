@@ -5,7 +5,6 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap::Args;
 use skep_dashboard::Dashboard;
-use skep_deploy::query;
 
 use super::client::Client;
 use crate::output;
@@ -23,7 +22,8 @@ pub(crate) struct DashboardArgs {
 /// # Errors
 /// Fails if the cluster cannot be read or the port is taken.
 pub(crate) async fn run(client: &Client, args: DashboardArgs) -> anyhow::Result<ExitCode> {
-    query::nodes(client).await?;
+    // Unlike the other lists, the status needs no quorum.
+    client.cluster_status(false).await?;
     let dashboard = Dashboard::bind(skep_client::Client::clone(client), args.port).await;
     let dashboard = dashboard.with_context(|| {
         format!(

@@ -122,3 +122,25 @@ pub(crate) fn warnings(state: &State) -> Vec<String> {
     };
     foreign.map(warning).collect()
 }
+
+/// Says what the records of a host hold, if the cluster was asked to keep them.
+pub(crate) fn describe(state: &State, host: &str) -> String {
+    let (dns, published) = (&state.route_settings().dns, state.published());
+    if !dns.keeps_records || dns.domain_of(host).is_none() {
+        return String::new();
+    }
+    let on = |address: &IpAddr, node| format!("{address} ({})", state.host(node));
+    let floating = dns.floating.iter();
+    let floating = floating.filter_map(|address| Some(on(address, published.holder?)));
+    let listed = published.addresses.iter();
+    match published.names.get(host) {
+        _ if dns.is_paused => "paused".to_owned(),
+        None => "not written yet".to_owned(),
+        Some(RecordOwner::Other) => "not skep's".to_owned(),
+        Some(RecordOwner::Alias) => "a wildcard or a CNAME".to_owned(),
+        Some(RecordOwner::Cluster) => {
+            let listed = listed.map(|(address, node)| on(address, *node));
+            Vec::from_iter(floating.chain(listed)).join(", ")
+        }
+    }
+}

@@ -123,6 +123,9 @@ struct DrillDetails {
     #[serde(flatten)]
     row: Row,
     report: Option<Report>,
+    /// What a restore drill or a capacity drill has found.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    summary: Option<String>,
 }
 
 fn details(entry: wire::DrillEntry) -> anyhow::Result<DrillDetails> {
@@ -146,7 +149,29 @@ fn details(entry: wire::DrillEntry) -> anyhow::Result<DrillDetails> {
             sent: requests.map(|requests| requests.sent),
         },
         report,
+        summary: None,
     })
+}
+
+fn check_details(check: wire::DrillCheck) -> DrillDetails {
+    let row = Row {
+        id: check.id,
+        kind: check.kind,
+        target: check.target,
+        by: check.by,
+        begun: time(skep_proto::time::WallTime::from_unix_millis(check.ended_ms)),
+        state: "ended".to_owned(),
+        verdict: check.verdict,
+        recovered_ms: None,
+        trend: Trend::default(),
+        lost: None,
+        sent: None,
+    };
+    DrillDetails {
+        row,
+        report: None,
+        summary: Some(check.summary),
+    }
 }
 
 async fn fetch_drills(
@@ -157,7 +182,16 @@ async fn fetch_drills(
         reference: reference.map(str::to_owned),
     };
     let response = client.call(rpc::LIST_DRILLS, &request).await?;
-    response.drills.into_iter().map(details).collect()
+    let mut all: Vec<_> = response
+        .drills
+        .into_iter()
+        .map(details)
+        .collect::<Result<_, _>>()?;
+    for check in response.checks.into_iter().map(check_details) {
+        let position = all.partition_point(|drill| drill.row.begun > check.row.begun);
+        all.insert(position, check);
+    }
+    Ok(all)
 }
 
 const COLUMNS: &[Column<Row>] = &[

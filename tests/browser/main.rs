@@ -1,132 +1,17 @@
-//! The dashboard in headless Chromium, driven through WebDriver.
+//! The dashboard in a browser.
 
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
+mod driver;
+mod operator;
 
-use serde_json::{Value, json};
+use std::process::Command;
+
+use serde_json::json;
 use skep_harness::cluster::Cluster;
+
+use driver::{Browser, Process};
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
 const MARKUP: &str = "<img/src=x/onerror=document.title='owned'>";
-
-/// A process that is killed when this is dropped.
-struct Process(Child);
-
-impl Process {
-    /// Starts it, and returns the first line of its output that contains `wanted`.
-    fn start(command: &mut Command, wanted: &str) -> (Self, String) {
-        let mut process = Self(command.stdout(Stdio::piped()).spawn().unwrap());
-        let mut lines = BufReader::new(process.0.stdout.as_mut().unwrap())
-            .lines()
-            .map(Result::unwrap);
-        let line = lines.find(|line| line.contains(wanted)).unwrap();
-        drop(lines);
-        (process, line)
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
-    }
-}
-
-struct Browser {
-    session: String,
-    _driver: Process,
-}
-
-fn webdriver(method: &str, url: &str, body: &Value) -> Value {
-    let mut curl = Command::new("curl");
-    curl.args([
-        "-sS",
-        "--noproxy",
-        "*",
-        "-X",
-        method,
-        "--json",
-        &body.to_string(),
-        url,
-    ]);
-    let mut response: Value = serde_json::from_slice(&curl.output().unwrap().stdout).unwrap();
-    assert!(response["value"].get("error").is_none(), "{response}");
-    response["value"].take()
-}
-
-impl Browser {
-    fn open(page: &str) -> Self {
-        let (driver, line) = Process::start(
-            Command::new("chromedriver").arg("--port=0"),
-            "successfully on port",
-        );
-        let url = format!(
-            "http://127.0.0.1:{}/session",
-            line.trim_end_matches('.').rsplit(' ').next().unwrap()
-        );
-        // Labs need root, and Chromium has no sandbox for root.
-        let args = "--headless --no-sandbox --disable-gpu --disable-quic --no-first-run --disable-background-networking \
-                    --disable-component-update --disable-sync --no-proxy-server --window-size=1100,720";
-        let options = json!({ "goog:chromeOptions": { "args": args.split_whitespace().collect::<Vec<_>>() } });
-        let created = webdriver(
-            "POST",
-            &url,
-            &json!({ "capabilities": { "alwaysMatch": options } }),
-        );
-        let session = format!("{url}/{}", created["sessionId"].as_str().unwrap());
-        let browser = Self {
-            session,
-            _driver: driver,
-        };
-        webdriver(
-            "POST",
-            &format!("{}/url", browser.session),
-            &json!({ "url": page }),
-        );
-        browser
-    }
-
-    fn run(&self, script: &str) -> Value {
-        webdriver(
-            "POST",
-            &format!("{}/execute/sync", self.session),
-            &json!({ "script": script, "args": [] }),
-        )
-    }
-
-    fn text(&self, selector: &str) -> String {
-        let text = self.run(&format!(
-            "return document.querySelector('{selector}')?.innerText ?? ''"
-        ));
-        text.as_str().unwrap().to_owned()
-    }
-
-    fn resize(&self, width: u32, height: u32) {
-        let params =
-            json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
-        let command = json!({ "cmd": "Emulation.setDeviceMetricsOverride", "params": params });
-        webdriver(
-            "POST",
-            &format!("{}/goog/cdp/execute", self.session),
-            &command,
-        );
-    }
-
-    fn screenshot(&self, name: &str) {
-        if let Ok(directory) = std::env::var("SKEP_SCREENSHOTS") {
-            let encoded = webdriver("GET", &format!("{}/screenshot", self.session), &json!({}));
-            let png = data_encoding::BASE64.decode(encoded.as_str().unwrap().as_bytes());
-            std::fs::write(format!("{directory}/{name}.png"), png.unwrap()).unwrap();
-        }
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = Command::new("curl")
-            .args(["-s", "--noproxy", "*", "-X", "DELETE", &self.session])
-            .output();
-    }
-}
 
 fn open_dashboard(cluster: &Cluster) -> (Process, Browser) {
     let socket = format!("unix://{}", cluster.lab.socket("node-1").unwrap().display());
@@ -252,7 +137,7 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     shows(
         "services/web",
         "main",
-        "Memory limit: 64 MiB \u{2192} 96 MiB\nUpdate settings changed\nVariable PASSWORD added",
+        "Memory limit: 64 MiB \u{2192} 96 MiB\nUpdate parallelism: 1 \u{2192} 4\nVariable PASSWORD added",
     );
     assert!(!browser.text("main").contains("sesame"));
     assert_eq!(count("[data-chart=cpus] .deploy"), 2);
