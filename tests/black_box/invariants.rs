@@ -93,6 +93,8 @@ pub fn check(timeline: &Timeline) -> Vec<Violation> {
             Some(format!("skep {} does not end", command.line)),
         );
     }
+    let stranded = || "the floating address stays on a node that is down".to_owned();
+    add(45, "web", timeline.strands_visitors.then(stranded));
     for subscriber in &timeline.stranded {
         add(
             37,

@@ -85,6 +85,8 @@ fn record(site: &Site, pair: Pair, delay: Duration) -> Timeline {
         pair.operation.run(site, &recorder);
         pause(WATCHED_FOR);
         clients::check_subscribers(site, &recorder);
+        let strands_visitors = pair.operation == Operation::Nothing && site.strands_visitors();
+        recorder.edit().strands_visitors = strands_visitors;
 
         recorder.end_fault();
         fault.end();
@@ -121,6 +123,9 @@ fn run(pair: Pair, seed: u64) -> bool {
         pair.operation.prepare_machines(cluster);
     });
     pair.operation.prepare(&site);
+    if pair.operation == Operation::Nothing {
+        site.float_on_victim();
+    }
     let timeline = record(&site, pair, delay);
 
     let mut violations = invariants::check(&timeline);

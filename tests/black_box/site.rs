@@ -5,10 +5,13 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::LazyLock;
+use std::time::{Duration, Instant};
 
 use serde_json::json;
-use skep_harness::cluster::{Cluster, CommandOutput};
+use skep_harness::cluster::{Cluster, CommandOutput, pause};
 use skep_harness::{packages, programs};
+
+use crate::invariants::DETECTION;
 
 /// The manager. Nothing happens to it.
 pub const MANAGER: &str = "node-1";
@@ -248,6 +251,30 @@ impl Site {
             listed.out.starts_with("node-")
         });
         set("active");
+    }
+
+    /// Gives the victim a floating address, whose hook only notes the holder.
+    pub fn float_on_victim(&self) {
+        let hook = "/run/lab/bin/float";
+        let script = format!("printf '#!/bin/sh\\necho $2 >/run/holder' >{hook}; chmod +x {hook}");
+        self.cluster.shell(MANAGER, &script);
+        self.require(&format!(
+            "route config --constraint node.hostname=={VICTIM} --floating-address 192.0.2.9 --floating-hook {hook}"
+        ));
+        self.require("route config --constraint ''");
+    }
+
+    /// Whether the floating address stays on a node that is down.
+    pub fn strands_visitors(&self) -> bool {
+        let deadline = Instant::now() + DETECTION;
+        loop {
+            let holder = self.cluster.shell(MANAGER, "cat /run/holder");
+            let listed = self.skep(&format!("node ls --filter name={}", holder.trim()));
+            if !listed.out.contains("Down") || Instant::now() >= deadline {
+                return listed.out.contains("Down");
+            }
+            pause(Duration::from_millis(500));
+        }
     }
 
     /// Runs `skep` on the manager. The shell splits the arguments.

@@ -82,6 +82,8 @@ pub struct Timeline {
     pub commands: Vec<Command>,
     /// The subscribers that still wait on a task that is gone.
     pub stranded: Vec<&'static str>,
+    /// The floating address has stayed on a node that is down.
+    pub strands_visitors: bool,
     pub lost_writes: usize,
     /// The clients were not served again after the fault.
     pub stays_broken: bool,

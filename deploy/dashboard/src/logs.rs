@@ -89,7 +89,9 @@ async fn read(
 
     request.range.get_or_insert_default().tail = u64::try_from(lines).ok();
     let mut stream = client.once().stream(rpc::CLUSTER_LOGS, &request).await?;
-    let (mut sources, mut records, mut notices) = (BTreeMap::new(), Vec::new(), Vec::new());
+    let mut sources = BTreeMap::new();
+    let mut records = Vec::new();
+    let mut notices = Vec::new();
     while let Some(response) = stream.message().await? {
         match response.what {
             Some(What::Source(source)) => {

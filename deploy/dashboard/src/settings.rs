@@ -122,10 +122,12 @@ fn list_of(values: impl IntoIterator<Item = impl ToString>) -> String {
 
 /// Where tasks run, and how they are replaced. A setting that is not set is empty.
 fn policies(spec: &ServiceSpec) -> Vec<(String, String)> {
-    let (task, restart) = (&spec.task, &spec.task.restart);
+    let task = &spec.task;
+    let restart = &spec.task.restart;
     let ports = spec.ports.iter().map(|port| {
         let address = text_of(port.address.map(|address| format!("{address}:")));
-        let (protocol, mode) = (word(port.protocol), word(port.mode));
+        let protocol = word(port.protocol);
+        let mode = word(port.mode);
         format!(
             "{address}{}:{}/{protocol} ({mode})",
             text_of(port.published),

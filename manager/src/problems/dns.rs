@@ -22,7 +22,8 @@ pub(super) fn examine(report: &mut Report<'_>) {
 }
 
 fn failing_calls(report: &mut Report<'_>) {
-    let (state, found) = (report.state, &report.facts.dns);
+    let state = report.state;
+    let found = &report.facts.dns;
     let results = found.records.iter().chain(&found.hook);
     let errors = results.filter_map(|result| result.current_error(state));
     let mut errors = Vec::from_iter(errors.map(str::to_owned));
@@ -39,7 +40,8 @@ fn failing_calls(report: &mut Report<'_>) {
 }
 
 fn down_nodes(report: &mut Report<'_>) {
-    let (state, resolved) = (report.state, &report.facts.dns.resolved);
+    let state = report.state;
+    let resolved = &report.facts.dns.resolved;
     for node in state.down_nodes().take_while(|_| !resolved.is_empty()) {
         let mut addresses = public_addresses(node);
         addresses.push(node.address);

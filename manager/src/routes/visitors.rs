@@ -164,7 +164,8 @@ impl Memory {
         hosts: &BTreeSet<String>,
         decisions: &mut Decisions,
     ) {
-        let (old, dns) = (state.published(), &state.route_settings().dns);
+        let old = state.published();
+        let dns = &state.route_settings().dns;
         let nodes = self.rate_nodes(state, observed, decisions);
         let mut next = Published::clone(old);
         if dns.floating.is_empty() {
@@ -255,7 +256,8 @@ impl Memory {
         hosts: &BTreeSet<String>,
         decisions: &mut Decisions,
     ) {
-        let (published, dns) = (state.published(), &state.route_settings().dns);
+        let published = state.published();
+        let dns = &state.route_settings().dns;
         let mut addresses = dns.floating.clone();
         addresses.extend(published.addresses.keys());
         if !dns.keeps_records || addresses.is_empty() {
@@ -355,7 +357,8 @@ impl Memory {
         observed: &Observations,
         decisions: &mut Decisions,
     ) -> Option<Withdrawal> {
-        let (published, turn) = (state.published(), state.departure()?);
+        let published = state.published();
+        let turn = state.departure()?;
         if let Some(known) = published.withdrawal.filter(|known| known.is_for(turn)) {
             return Some(known);
         }

@@ -82,7 +82,8 @@ impl World {
     }
 
     pub(super) fn visitors_are_served(&self, state: &State) -> Check {
-        let (outside, published) = (&self.routing.outside, state.published());
+        let outside = &self.routing.outside;
+        let published = state.published();
         if !published.addresses.keys().eq(&outside.records) || published.holder != outside.holder {
             return Err(format!(
                 "visitors find {:?} and {:?} instead of {published:?}",

@@ -25,7 +25,8 @@ pub(super) async fn verify(
     new: &Settings,
     credentials: Option<&str>,
 ) -> Result<(), Status> {
-    let (old, new) = (&state.route_settings().dns, &new.dns);
+    let old = &state.route_settings().dns;
+    let new = &new.dns;
     if *new != DnsSettings::default() && !state.has(Feature::Dns) {
         let error = skep_proto::level::UpgradeNeeded(Feature::Dns);
         return Err(Status::failed_precondition(error.to_string()));
@@ -73,7 +74,8 @@ impl Control {
         let failed =
             |why: &str| Status::failed_precondition(format!("the settings are stored, but {why}"));
         let state = self.store.stale();
-        let (dns, version) = (&state.route_settings().dns, state.route_settings_version());
+        let dns = &state.route_settings().dns;
+        let version = state.route_settings_version();
         if !dns.directs_visitors() {
             return Ok(());
         }

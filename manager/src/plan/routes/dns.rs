@@ -125,7 +125,8 @@ pub(crate) fn warnings(state: &State) -> Vec<String> {
 
 /// Says what the records of a host hold, if the cluster was asked to keep them.
 pub(crate) fn describe(state: &State, host: &str) -> String {
-    let (dns, published) = (&state.route_settings().dns, state.published());
+    let dns = &state.route_settings().dns;
+    let published = state.published();
     if !dns.keeps_records || dns.domain_of(host).is_none() {
         return String::new();
     }

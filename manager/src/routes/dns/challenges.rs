@@ -78,7 +78,8 @@ impl<'a> DnsChallenge<'a> {
         host: &str,
     ) -> Result<Option<Self>, DnsError> {
         let state = calls.store.stale();
-        let (dns, is_wildcard) = (&state.route_settings().dns, host.starts_with('*'));
+        let dns = &state.route_settings().dns;
+        let is_wildcard = host.starts_with('*');
         if !is_wildcard && (dns.provider.is_none() || dns.is_paused) {
             return Ok(None);
         }
@@ -125,7 +126,8 @@ impl<'a> DnsChallenge<'a> {
         self.text.value = value;
         authorization.clone_into(&mut self.text.authorization);
 
-        let (state, text) = (self.calls.store.stale(), &self.text);
+        let state = self.calls.store.stale();
+        let text = &self.text;
         let mut all = stored_in(&state);
         all.retain(|known| known.value != text.value);
         all.push(stored::DnsChallenge {
@@ -214,7 +216,8 @@ impl RouteCalls {
         }
 
         let count = kept.len() + unused.len();
-        let (provider, mut failure) = (Provider::of(&state).await, None);
+        let provider = Provider::of(&state).await;
+        let mut failure = None;
         for challenge in unused {
             let text = Text {
                 name: challenge.name.clone(),

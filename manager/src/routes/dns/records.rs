@@ -128,7 +128,8 @@ impl RouteCalls {
 
     /// A name that fails holds up no other.
     pub(crate) async fn sync_records(&self, target: &RecordTarget) -> Result<Output, Status> {
-        let (mut owners, mut error) = (BTreeMap::new(), None);
+        let mut owners = BTreeMap::new();
+        let mut error = None;
         let results = self.compare(target).await;
         let results = results.unwrap_or_else(|error| [(String::new(), Err(error))].into());
         for (name, result) in results {
@@ -147,7 +148,8 @@ impl RouteCalls {
 
     async fn compare(&self, target: &RecordTarget) -> Result<Results<RecordOwner>, DnsError> {
         let state = self.store.stale();
-        let (provider, mark) = (Provider::of(&state).await?, mark(&state));
+        let provider = Provider::of(&state).await?;
+        let mark = mark(&state);
         drop(state);
         let names = Vec::from_iter(target.names.union(&target.released).cloned());
         let comparison = &Comparison {
@@ -177,10 +179,8 @@ impl RouteCalls {
         let node = state.node(holder).cloned();
         let node =
             node.ok_or_else(|| Status::not_found("no node can take the floating address"))?;
-        let (settings, version) = (
-            state.route_settings().clone(),
-            state.route_settings_version(),
-        );
+        let settings = state.route_settings().clone();
+        let version = state.route_settings_version();
         drop(state);
 
         let mut error = None;
@@ -235,7 +235,8 @@ mod tests {
 
     #[test]
     fn only_a_free_or_marked_name_is_the_clusters() {
-        let (own, foreign) = ("skep-cluster=a", "skep-cluster=b");
+        let own = "skep-cluster=a";
+        let foreign = "skep-cluster=b";
         let existing = |last: Option<u8>, marks: &[&str]| Existing {
             addresses: last
                 .map(|last| IpAddr::from([192, 0, 2, last]))

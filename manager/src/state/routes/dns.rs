@@ -25,6 +25,10 @@ pub(crate) enum ProviderKind {
     Httpreq,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("expected {0}, not {1:?}")]
+pub(super) struct Expected(&'static str, String);
+
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct DnsSettings {
     pub provider: Option<ProviderKind>,
@@ -54,10 +58,12 @@ impl DnsSettings {
         "wildcard",
     ];
 
-    pub(super) fn set(&mut self, name: &str, text: &str, items: &[&str]) -> Result<(), String> {
-        let expected = |what| format!("expected {what}, not {text:?}");
+    pub(super) fn set(&mut self, name: &str, text: &str, items: &[&str]) -> Result<(), Expected> {
+        let expected = |what| Expected(what, text.to_owned());
         let hosts = || {
-            let hosts = items.iter().map(|item| route::host(item));
+            let hosts = items
+                .iter()
+                .map(|item| route::host(item).map_err(|_| expected("host names in ASCII")));
             hosts.collect::<Result<BTreeSet<_>, _>>()
         };
         match name {

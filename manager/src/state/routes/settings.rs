@@ -195,7 +195,9 @@ impl Settings {
                 return Err(format!("expected on or off, not {text:?}"));
             }
             _ if DnsSettings::NAMES.contains(&name) => {
-                self.dns.set(name, text, &Vec::from_iter(items))?;
+                self.dns
+                    .set(name, text, &Vec::from_iter(items))
+                    .map_err(|error| error.to_string())?;
             }
             "health-path" if !text.is_empty() && !is_path => {
                 return Err(format!("expected a path such as /healthz, not {text:?}"));

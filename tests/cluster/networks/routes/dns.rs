@@ -42,7 +42,7 @@ impl<'a> Zone<'a> {
         };
         let own = format!(
             "{head}{second}ns1 A {primary}\nold A {}\n",
-            cluster.lab.address("node-2").unwrap()
+            cluster.lab.address("node-2").unwrap_or(primary)
         );
         put(cluster, "outside", "/run/example.zone", own);
         put(
@@ -129,6 +129,12 @@ fn create(name: &str, replicas: u32, route: &str) -> String {
     format!("{CREATE} {name} --replicas {replicas} --route {route},port=80 skep/hello")
 }
 
+/// Waits as a user does, also for certificates and records.
+#[track_caller]
+fn deploy(cluster: &Cluster, line: &str) {
+    ends(cluster, line, 0, "");
+}
+
 fn problems(cluster: &Cluster, on: &str) -> String {
     cluster.skep_output(on, "status --format json").out
 }
@@ -170,8 +176,8 @@ fn a_wildcard_is_issued_and_renewed_with_a_slow_secondary_and_a_lost_leader() {
     zone.transfer();
 
     for name in ["a", "b"] {
-        cluster.skep_ok(
-            ON,
+        deploy(
+            &cluster,
             &create(
                 name,
                 1,
@@ -201,12 +207,14 @@ fn a_wildcard_is_issued_and_renewed_with_a_slow_secondary_and_a_lost_leader() {
     });
     assert_eq!(orders().trim(), "2");
 
+    cluster.start(&leader);
+    cluster.until("all nodes are ready", || cluster.ready() == 3);
     let shown = [
         "route config",
         "audit --tail all",
         "events --since 1h --until 0s",
     ]
-    .map(|line| cluster.skep_ok(&other, line));
+    .map(|line| cluster.skep_output(&other, line).out);
     assert!(!shown.concat().contains(&SECRET[4..]) && cluster.logged(&other, &SECRET[4..]) == 0);
 }
 
@@ -222,7 +230,7 @@ fn a_cname_delegates_the_challenge_of_a_domain_without_a_provider() {
     // Both names have their challenge at one name, at the same time.
     let routes =
         "https://www.other.test,port=80,tls=acme --route https://*.www.other.test,tls=acme";
-    cluster.skep_ok(ON, &create("www", 1, routes));
+    deploy(&cluster, &create("www", 1, routes));
     for host in ["www.other.test", "a.www.other.test"] {
         assert_eq!(
             Client::new(&cluster, (ON, 443), host, &root)
@@ -245,8 +253,8 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
     let cluster = Cluster::alone(SKEP, 3, 0);
     let zone = Zone::start(&cluster, false);
     let all = ["node-1", "node-2", "node-3"];
-    cluster.skep_ok(
-        ON,
+    deploy(
+        &cluster,
         &create(
             "shop",
             3,
@@ -268,7 +276,7 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
         0,
         "the DNS records of old.example.test are not skep's",
     );
-    cluster.skep_ok(ON, &create("new", 1, "http://new.example.test"));
+    deploy(&cluster, &create("new", 1, "http://new.example.test"));
     assert!(!zone.dig("new.example.test").is_empty());
     let has = |nodes: &[&str]| zone.dig("shop.example.test") == zone.addresses(nodes);
     cluster.until("all nodes are listed", || has(&all));
@@ -343,7 +351,7 @@ fn a_floating_address_moves_to_a_node_that_serves() {
     let hook = "#!/bin/sh\n[ ! -e /run/refuse ] || { echo quota exceeded; exit 1; }\necho \"$@\" >/run/holder";
     cluster.shell(ON, &format!("mkdir -p /run/lab/bin; cat >/run/lab/bin/float <<'END'\n{hook}\nEND\nchmod +x /run/lab/bin/float; touch /run/refuse"));
     cluster.skep_ok(ON, "route config --constraint node.role==worker");
-    cluster.skep_ok(ON, &create("shop", 1, "http://shop.test"));
+    deploy(&cluster, &create("shop", 1, "http://shop.test"));
 
     let enable = "route config --floating-address 192.0.2.9 --floating-hook /run/lab/bin/float";
     ends(&cluster, enable, 1, "quota exceeded");

@@ -135,7 +135,8 @@ async fn start_api() -> (Arc<Mutex<Api>>, String) {
     tokio::spawn(async move {
         loop {
             let mut stream = BufReader::new(listener.accept().await.unwrap().0);
-            let (mut head, mut body) = (String::new(), String::new());
+            let mut head = String::new();
+            let mut body = String::new();
             while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
             let length = head
                 .lines()
