@@ -2,10 +2,10 @@
 "use strict";
 
 /** @typedef {{at: number, cpus: number, memory: number, requests: number, errors: number}} Point */
-/** @typedef {{step: number, points: Point[], deploys: {at: number, label: string}[], notices: string[]}} History */
+/** @typedef {{step: number, points: Point[], deploys: {at: number, label: string}[], notices: string[]}} UsageHistory */
 
 const SPANS = { day: 86400000, hour: 3600000 };
-/** @type {() => keyof SPANS} */
+/** @type {() => keyof typeof SPANS} */
 const span = () => (setting("span") === "hour" ? "hour" : "day");
 
 /** @type {(rate: number) => string} */
@@ -25,7 +25,7 @@ const shape = (tag, attributes, ...children) => fill(document.createElementNS("h
 /** @type {(ms: number) => string} */
 const clock = (ms) => new Date(ms).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
 
-/** @type {(history: History, kind: CHARTS[0], from: number, to: number) => HTMLElement} */
+/** @type {(history: UsageHistory, kind: (typeof CHARTS)[0], from: number, to: number) => HTMLElement} */
 function chart({ step, points, deploys }, { key, title, least, text }, from, to) {
   const peak = Math.max(...points.map((point) => point[key]));
   const x = (at) => ((at - from) / (to - from)) * 100;

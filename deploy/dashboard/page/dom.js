@@ -12,7 +12,10 @@ function element(tag, attributes, ...children) {
 /** @type {<T extends Element>(node: T, attributes: Attributes, children: Child[]) => T} */
 function fill(node, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) node.setAttribute(name, String(value));
-  for (const child of children.flat(Infinity)) if (child || child === 0) node.append(child);
+  for (const child of children) {
+    if (Array.isArray(child)) fill(node, {}, child);
+    else if (child || child === 0) node.append(child instanceof Node ? child : String(child));
+  }
   return node;
 }
 
@@ -36,7 +39,7 @@ function patch(old, fresh) {
     if (kept) patch(kept, child);
     return kept ?? child;
   });
-  for (const child of [...unused.values()].flat()) child.remove();
+  for (const child of [...unused.values()].flat()) old.removeChild(child);
 
   // A node that is moved loses the focus and the selection, so the others move around it.
   const marked = [document.activeElement, getSelection()?.anchorNode];

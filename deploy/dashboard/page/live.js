@@ -96,7 +96,7 @@ function tick() {
   if (!outdated) return;
   outdated = false;
 
-  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.hash === `#${tab}`);
+  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.getAttribute("href") === `#${tab}`);
   // If only the status has failed, the rest of the first page is still shown.
   const rest = tab === "status" && others[0].data && nodesView(others[0].data, others[1]);
   const content = main.isGone && gone ? element("h1", {}, gone(main))

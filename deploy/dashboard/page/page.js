@@ -65,9 +65,9 @@ const note = (text) => element("p", { class: "muted" }, text);
 /** @type {(text: string) => HTMLElement} */
 const heading = (text) => element("h2", { "data-key": text.replace(/\d+/g, "") }, text);
 /** @type {(word: ?string) => Child} */
-const status = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
+const coloured = (word) => word && element("span", { class: TONES[word] ?? "warn" }, word.replace("_", " "));
 /** A node that is ready works, but a task that is ready does not run yet. @type {(state: string) => Child} */
-const taskState = (state) => (state === "ready" ? element("span", { class: "warn" }, state) : status(state));
+const taskState = (state) => (state === "ready" ? element("span", { class: "warn" }, state) : coloured(state));
 /** @type {(ms: ?number) => Child} */
 const time = (ms) => Boolean(ms) && element("time", {}, new Date(ms ?? 0).toLocaleString());
 /** @type {(ms: number) => string} */
@@ -84,7 +84,7 @@ const replicas = ({ running, desired }) =>
   element("span", { class: running < desired ? "warn" : desired > 0 ? "good" : "muted" }, `${running}/${desired}`);
 /** @type {(service: Service) => Child} */
 const serviceStatus = (service) =>
-  service.status && (NORMAL.includes(service.status) ? status(service.status) : element("span", { class: "bad" }, service.status));
+  service.status && (NORMAL.includes(service.status) ? coloured(service.status) : element("span", { class: "bad" }, service.status));
 /** @type {(usage: Source, id: string) => Usage[string] | undefined} */
 const usageOf = (usage, id) => (usage.error ? undefined : usage.data?.[id]);
 /** @type {(used: Usage[string] | undefined) => Child[]} */
@@ -97,7 +97,7 @@ function problemCard({ name, severity, objectType, objectId, object, since, caus
   const output = EXPLAINED.includes(name) && sources.get(`services/${objectId}/failure`);
   const attributes = { class: `problem ${severity === "warning" ? "" : "critical"}`, "data-problem": name, "data-key": `${name} ${title}` };
   return element("section", attributes,
-    element("h3", {}, status(severity), element("span", {}, name), subject, element("span", { class: "muted" }, "since ", time(since))),
+    element("h3", {}, coloured(severity), element("span", {}, name), subject, element("span", { class: "muted" }, "since ", time(since))),
     element("div", {}, cause),
     output && !output.error && output.data?.lines.length > 0 && element("pre", {}, output.data.lines.map(logLine)),
     element("div", { class: "muted" }, `Next: ${advice}`, command && [": ", element("code", {}, command)]));
@@ -126,7 +126,7 @@ const problemsOf = ({ data, error }, id) =>
 /** @type {(release: Record<string, any>) => HTMLElement} */
 function releaseCard({ stack, number, phase, by, since, waitsFor }) {
   return element("section", { class: "card release", "data-key": `${stack} ${since}` },
-    element("h3", {}, `Stack ${stack}${number ? `, release ${number}` : ""}`, status(phase)),
+    element("h3", {}, `Stack ${stack}${number ? `, release ${number}` : ""}`, coloured(phase)),
     element("div", { class: "muted" }, `By ${by}, since `, time(since), waitsFor && `. It waits for ${waitsFor}.`));
 }
 
@@ -157,7 +157,7 @@ function taskChips(tasks, names) {
     groups.set(key, { ...task, name: names.get(task.service) ?? task.service, count });
   }
   const all = [...groups.values()].sort((a, b) =>
-    matches(b.name) - matches(a.name) || (a.state === "running") - (b.state === "running") || byName(a, b));
+    Number(matches(b.name)) - Number(matches(a.name)) || Number(a.state === "running") - Number(b.state === "running") || byName(a, b));
   const chips = all.slice(0, MAX_CHIPS).map(({ service, name, count, state }) =>
     element("a", { class: "chip", href: `#services/${service}`, "data-key": service }, `${name} \u00d7${count}`,
       state !== "running" && [" ", element("span", { class: "warn" }, state)]));
@@ -177,7 +177,7 @@ function nodeCard(node, used, chips) {
   const outage = sources.get("status")?.data?.problems?.find(({ name, objectId }) => name === "node-down" && objectId === node.id);
   const facts = [node.role, node.address, node.availability !== "active" && node.availability, pairs(node.labels)];
   return element("section", { class: node.state === "down" ? "card down" : "card", "data-node": node.name, "data-key": node.id },
-    element("h3", {}, element("a", { href: `#nodes/${node.id}` }, node.name), status(node.state)),
+    element("h3", {}, element("a", { href: `#nodes/${node.id}` }, node.name), coloured(node.state)),
     element("div", { class: "muted" }, facts.filter(Boolean).join(" \u00b7 ")),
     node.problem && element("div", { class: "bad" }, outage?.cause ?? node.problem), load, chips);
 }
@@ -240,11 +240,11 @@ function servicesView({ services }, usage) {
     if (!stacks.has(service.stack ?? "")) stacks.set(service.stack ?? "", []);
     stacks.get(service.stack ?? "")?.push(service);
   }
-  const groups = [...stacks].sort(([a], [b]) => !a - !b || a.localeCompare(b)).map(([stack, members]) => {
+  const groups = [...stacks].sort(([a], [b]) => Number(!a) - Number(!b) || a.localeCompare(b)).map(([stack, members]) => {
     const rows = members.map((service) => tableRow(columns, [
       element("a", { href: `#services/${service.id}` }, service.name), serviceStatus(service), replicas(service),
       ...usageCells(usageOf(usage, service.id)), service.mode, service.image,
-      service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), status(service.update),
+      service.ports.join(", ") + (service.morePorts ? ` and ${service.morePorts} more` : ""), coloured(service.update),
     ])).filter((row) => matches(`${stack} ${row.textContent}`));
     const used = members.map((service) => usageOf(usage, service.id)).filter(Boolean);
     const sum = used.length ? used.reduce((a, b) => ({ cpuPercent: a.cpuPercent + b.cpuPercent, memory: a.memory + b.memory })) : undefined;
@@ -283,7 +283,7 @@ function backupList({ data, error, at: listed }) {
 /** @type {(runs: Record<string, any>[], output?: Source) => Child} */
 function runList(runs, output) {
   const rows = runs.map(({ number, started, ended, result, message }) => [
-    number, time(started), ended && result !== "skipped" && duration(ended - started), status(result), message,
+    number, time(started), ended && result !== "skipped" && duration(ended - started), coloured(result), message,
     result !== "skipped" && button("Output", String(number) === setting("run"), { run: number }),
   ]);
   return [
@@ -298,7 +298,7 @@ function serviceView({ service, labels, resources, mounts, rollout, revisions, t
     element("h1", {}, service.name, " ", replicas(service)),
     note([service.mode, service.image, pairs(labels)].filter(Boolean).join(" \u00b7 ")),
     problemsOf(found, service.id),
-    rollout && [heading("Rollout"), element("div", { class: "card" }, status(rollout.state),
+    rollout && [heading("Rollout"), element("div", { class: "card" }, coloured(rollout.state),
       ` revision ${rollout.from} to ${rollout.to}, ${rollout.updated} of ${service.desired} tasks. ${rollout.message}`,
       element("progress", { max: service.desired || 1, value: rollout.updated }))],
     pending.length > 0 && [heading("Why tasks are pending"), table(["Slot", "Reason", "What would place it"],
@@ -337,14 +337,14 @@ function routesView({ routes, warnings }) {
 
 /** @type {(jobs: Record<string, any>[]) => Child} */
 function jobsView(jobs) {
-  const rows = jobs.map((job) => [element("a", { href: `#services/${job.id}` }, job.name), job.schedule, status(job.status),
+  const rows = jobs.map((job) => [element("a", { href: `#services/${job.id}` }, job.name), job.schedule, coloured(job.status),
     time(job.lastSuccess ?? 0), job.suspended ? "suspended" : time(job.nextRun ?? 0)]);
   return [heading("Scheduled jobs"), table(["Name", "Schedule", "Status", "Last success", "Next run"], rows, "No scheduled jobs.")];
 }
 
 /** @type {(volumes: {copies: Record<string, any>[], waiting: {name: string, volume: string, reason: string}[]}) => Child} */
 function volumesView({ copies, waiting }) {
-  const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", status("down")]], status(copy.status),
+  const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", coloured("down")]], coloured(copy.status),
     copy.users.join(", "), copy.inUse ? "in use" : time(copy.lastUse ?? 0)]);
   return [
     waiting.length > 0 && [heading("Waiting for a volume"),
@@ -366,7 +366,7 @@ function eventsView(events, { data }) {
 
   const first = page * EVENTS_PER_PAGE;
   const rows = found.slice(first, first + EVENTS_PER_PAGE).map(({ at, type, action, name, by, details }) =>
-    [time(at), type, TONES[action] ? status(action) : action, name, by, details]);
+    [time(at), type, TONES[action] ? coloured(action) : action, name, by, details]);
   const pager = element("p", { id: "pager" }, `${first + 1}\u2013${first + rows.length} of ${found.length} `,
     button("Newer", first === 0, { page: page - 1 }), button("Older", first + rows.length >= found.length, { page: page + 1 }));
   const empty = events.length ? "Nothing matches the filter." : "No events.";
@@ -380,7 +380,7 @@ function eventsView(events, { data }) {
 /** @type {(drills: {at: number, kind: string, target: string, by: string, verdict: string, report: ?string}[]) => Child} */
 function drillsView(drills) {
   const reports = drills.map(({ at, kind, target, by, verdict, report }) => element("section", { "data-key": `${kind} ${target} ${at}` },
-    element("h2", {}, `Drill ${kind} of ${target}: `, status(verdict)), note([time(at), by && ` by ${by}`]),
+    element("h2", {}, `Drill ${kind} of ${target}: `, coloured(verdict)), note([time(at), by && ` by ${by}`]),
     report && element("pre", {}, report)));
   return reports.length ? reports.filter((it) => matches(it.textContent)) : note("No drills yet. Try: skep drill task");
 }
@@ -408,10 +408,10 @@ function route() {
     };
   }
   if (tab === "nodes" && /^[\w.-]+$/.test(id ?? "")) {
-    return { tab, paths: ["overview", "usage", "status", `nodes/${id}/${span()}`], draw: (...all) => nodeView(id, ...all) };
+    return { tab, paths: ["overview", "usage", "status", `nodes/${id}/${span()}`], draw: (overview, usage, found, history) => nodeView(id, overview, usage, found, history) };
   }
   if (tab === "nodes") return { tab, paths: ["overview", "usage"], draw: nodesView };
-  if (tab === "services") return { tab, paths: ["overview", "usage"], draw: (...all) => [openReleases(), servicesView(...all)] };
+  if (tab === "services") return { tab, paths: ["overview", "usage"], draw: (overview, usage) => [openReleases(), servicesView(overview, usage)] };
   if (tab === "routes") return { tab, paths: ["routes"], draw: routesView };
   if (tab === "jobs") return { tab, paths: ["jobs"], draw: jobsView };
   if (tab === "volumes") {
