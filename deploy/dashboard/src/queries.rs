@@ -220,7 +220,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let nodes = node_states(client).await?;
     let rows = tasks.iter().take(MAX_TASKS);
     Ok(to_value(views::ServiceDetails {
-        runs: runs(client, &service).await?,
+        runs: run_rows(client, &service).await?,
         service: summary(&service, counts),
         labels: skep_proto::conceal::settings(&service.spec).labels.to_map(),
         rollout: service.update.as_ref().map(|update| views::Rollout {
@@ -248,7 +248,7 @@ pub(crate) async fn job_runs(client: &Client, reference: &str) -> Result<Vec<wir
     Ok(jobs.into_iter().flat_map(|job| job.runs).collect())
 }
 
-async fn runs(client: &Client, service: &Service) -> Result<Option<Vec<views::Run>>> {
+async fn run_rows(client: &Client, service: &Service) -> Result<Option<Vec<views::Run>>> {
     if !service.spec.is_scheduled() {
         return Ok(None);
     }
