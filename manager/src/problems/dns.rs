@@ -8,7 +8,7 @@ use crate::plan::routes::dns::{lack_of_addresses, public_addresses};
 
 pub(super) fn examine(report: &mut Report<'_>) {
     if report.state.route_settings().dns.is_paused {
-        let cause = "skep changes no DNS record, moves no floating address, and renews no wildcard certificate";
+        let cause = "skep changes no DNS record, moves no floating address, and renews no certificate in the provider's domains";
         report
             .add(kind::DNS_PAUSED, Subject::Cluster, cause)
             .advise(
@@ -25,8 +25,8 @@ fn failing_calls(report: &mut Report<'_>) {
     let state = report.state;
     let found = &report.facts.dns;
     let results = found.records.iter().chain(&found.hook);
-    let errors = results.filter_map(|result| result.current_error(state));
-    let mut errors = Vec::from_iter(errors.map(str::to_owned));
+    let errors = results.filter_map(|result| result.current_errors(state)?.values().next());
+    let mut errors = Vec::from_iter(errors.cloned());
     errors.extend(lack_of_addresses(state));
     errors.extend(found.cleanup_error.clone());
     if !errors.is_empty() {
@@ -63,6 +63,8 @@ fn down_nodes(report: &mut Report<'_>) {
         };
         let advice = if names.iter().all(is_kept) {
             "skep changes these records if another node serves; resolvers follow within the TTL"
+        } else if state.route_settings().dns.keeps_records {
+            "not all of these records are skep's; point them at other nodes, or hand them over as skep route ls says"
         } else {
             "point the records at other nodes, or let skep do that with skep route config --dns-records on"
         };

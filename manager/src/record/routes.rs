@@ -199,6 +199,7 @@ fn write_published(published: &Published) -> stored::PublishedAddresses {
             .collect(),
         holder: published.holder.map(|node| node.to_string()),
         generation: published.generation,
+        floating: published.floating.iter().map(ToString::to_string).collect(),
         withdrawal: published.withdrawal.map(|withdrawal| stored::Withdrawal {
             node: withdrawal.node.to_string(),
             requested: withdrawal.requested.millis(),
@@ -219,6 +220,9 @@ fn read_published(version: u64, from: stored::PublishedAddresses) -> Option<Rout
         published
             .addresses
             .insert(address.parse().ok()?, node.parse().ok()?);
+    }
+    for address in from.floating {
+        published.floating.insert(address.parse().ok()?);
     }
     for (name, owner) in from.names {
         let owner = match stored::RecordOwner::try_from(owner).ok()? {

@@ -277,7 +277,8 @@ impl Order {
         if !state.route_settings().acme {
             return Some("ACME is off; accept the CA's terms with: skep route config --acme on, or give the route tls=internal or cert=SECRET".to_owned());
         }
-        if self.host.starts_with('*') && state.route_settings().dns.is_paused {
+        let dns = &state.route_settings().dns;
+        if dns.is_paused && (self.host.starts_with('*') || dns.domain_of(&self.host).is_some()) {
             return Some(
                 "changes to DNS are paused; go on with: skep route config --dns-paused off"
                     .to_owned(),

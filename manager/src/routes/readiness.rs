@@ -48,11 +48,9 @@ pub(crate) fn readiness(
             return outcome(OutcomeState::Failed, why);
         }
         if lacks_records(state, &route.host) {
-            let error = dns
-                .records
-                .as_ref()
-                .and_then(|result| result.current_error(state));
-            if let Some(why) = lack_of_addresses(state).as_deref().or(error) {
+            let result = dns.records.as_ref();
+            let error = result.and_then(|result| result.current_errors(state)?.get(&route.host));
+            if let Some(why) = lack_of_addresses(state).as_ref().or(error) {
                 let reason = format!("the tasks run, but {} has no DNS record: {why}", route.host);
                 return outcome(OutcomeState::Failed, reason);
             }

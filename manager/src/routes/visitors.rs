@@ -169,13 +169,20 @@ impl Memory {
         let nodes = self.rate_nodes(state, observed, decisions);
         let mut next = Published::clone(old);
         if dns.floating.is_empty() {
-            next.addresses = choose_addresses(&old.addresses, &nodes);
+            next.floating.clear();
             next.holder = None;
         } else {
-            next.addresses.clear();
             next.holder = choose_holder(old.holder, &nodes);
         }
-        next.generation += u64::from(next.holder != old.holder);
+        // An address that the hook has never moved may lead nowhere.
+        if dns.keeps_records && next.floating.is_empty() {
+            next.addresses = choose_addresses(&old.addresses, &nodes);
+        } else {
+            next.addresses.clear();
+        }
+        if next.holder != old.holder {
+            next.generation = state.applied();
+        }
         for (node, _) in &nodes {
             let is_lost = gets_visitors(old, node.id) && !gets_visitors(&next, node.id);
             if is_lost && state.active_turn().is_none_or(|turn| turn.node != node.id) {
@@ -185,7 +192,7 @@ impl Memory {
 
         if next == **old {
             self.plan_records(state, observed, hosts, decisions);
-            self.plan_hook(state, observed, decisions);
+            self.follow_hook(state, observed, &mut next, decisions);
             self.follow_records(observed, &mut next, decisions);
             next.withdrawal = self.withdrawal(state, observed, decisions);
         }
@@ -258,7 +265,7 @@ impl Memory {
     ) {
         let published = state.published();
         let dns = &state.route_settings().dns;
-        let mut addresses = dns.floating.clone();
+        let mut addresses = published.floating.clone();
         addresses.extend(published.addresses.keys());
         if !dns.keeps_records || addresses.is_empty() {
             self.records = None;
@@ -322,15 +329,27 @@ impl Memory {
             return;
         }
 
+        // A name that never was the cluster's holds up no reboot.
+        let is_late = |(name, owner): (&String, &RecordOwner)| {
+            *owner == RecordOwner::Cluster && !owners.contains_key(name)
+        };
+        if !next.names.iter().any(is_late) {
+            succeeded.get_or_insert(observed.now);
+        }
         if let Some(error) = error {
             decisions.reject(call.id(), CallError::new(ErrorKind::Other, error));
         } else {
-            succeeded.get_or_insert(observed.now);
             decisions.record(call.id(), Vec::new());
         }
     }
 
-    fn plan_hook(&mut self, state: &State, observed: &Observations, decisions: &mut Decisions) {
+    fn follow_hook(
+        &mut self,
+        state: &State,
+        observed: &Observations,
+        next: &mut Published,
+        decisions: &mut Decisions,
+    ) {
         let published = state.published();
         let Some(holder) = published.holder else {
             self.hook = None;
@@ -347,6 +366,10 @@ impl Memory {
         if observed.calls.returned(&id).is_some() {
             succeeded.get_or_insert(observed.now);
             decisions.record(id, Vec::new());
+        }
+        if succeeded.is_some() {
+            next.floating
+                .clone_from(&state.route_settings().dns.floating);
         }
     }
 
@@ -371,11 +394,16 @@ impl Memory {
                 decisions.wake(informed_at);
                 return None;
             }
-        } else if let Some((_, moved)) = self.hook {
-            ends = moved?.after(LAST_REQUESTS);
-        } else if let Some((_, changed)) = self.records {
-            let ttl = state.route_settings().dns.ttl();
-            ends = changed?.after(ttl + LAST_REQUESTS);
+        } else {
+            if let Some((_, moved)) = self.hook {
+                ends = moved?.after(LAST_REQUESTS);
+            }
+            if let Some((_, changed)) = self.records
+                && published.floating.is_empty()
+            {
+                let ttl = state.route_settings().dns.ttl();
+                ends = ends.max(changed?.after(ttl + LAST_REQUESTS));
+            }
         }
         Some(Withdrawal {
             node: turn.node,

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::Context;
 use skep_client::{Client, Code, RpcError, rpc};
@@ -23,6 +24,8 @@ use crate::query;
 
 /// The number of nodes that probe one port or service.
 const PROBING_NODES: usize = 3;
+/// A site that is slower is left to the drill itself.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of ports that nodes also probe; the rest are probed only from here.
 const MAX_NODE_PROBED_PORTS: usize = 8;
 
@@ -228,9 +231,21 @@ async fn site(client: &Client, probe: &Probe, host: &str) -> anyhow::Result<Targ
             "{host} is neither a service nor a resolvable host name"
         ))
     })?;
+    let target = new_target(probe, host, addresses[0]);
+
+    // The drill would do its harm and measure nothing, for example with a certificate that this machine does not trust.
+    if probe.is_tls
+        && let Ok(Err(error)) =
+            tokio::time::timeout(CHECK_TIMEOUT, visitor.check(&target.endpoint)).await
+    {
+        return Err(refused(format!(
+            "{} fails before the drill: {error}",
+            target.name
+        )));
+    }
     Ok(Target {
         visitor: Some(Arc::new(visitor)),
-        ..new_target(probe, host, addresses[0])
+        ..target
     })
 }
 

@@ -41,17 +41,20 @@ pub(super) async fn verify(
     }
 
     let credentials = credentials.map_or(stored_credentials(state), str::as_bytes);
-    let test = async {
-        let provider = Provider::new(new, credentials).await?;
-        // The test writes a record. It follows when the pause ends.
-        if new.is_paused {
+    let provider = Provider::new(new, credentials).await;
+    let is_paused = new.is_paused;
+    // It goes on after the timeout, to remove its record. In a pause nothing is written, so the test follows when that ends.
+    let test = tokio::spawn(async move {
+        let provider = provider?;
+        if is_paused {
             Ok(())
         } else {
             provider.verify().await
         }
-    };
+    });
     let why = match timeout(VERIFY_TIMEOUT, test).await {
-        Ok(Ok(())) => return Ok(()),
+        Ok(Ok(Ok(()))) => return Ok(()),
+        Ok(Ok(Err(error))) => error.to_string(),
         Ok(Err(error)) => error.to_string(),
         Err(_) => format!("a test record took more than {VERIFY_TIMEOUT:?}"),
     };
@@ -105,10 +108,13 @@ impl Control {
         };
         let Ok(results) = timeout(RESULT_TIMEOUT, results).await else {
             return Err(failed(
-                "they have not taken effect yet; skep keeps trying, and skep status lists an error",
+                "they have not taken effect yet; skep keeps trying; in a minute, see: skep status",
             ));
         };
-        if let Some(error) = results.into_iter().find_map(|result| result.error) {
+        if let Some(error) = results
+            .into_iter()
+            .find_map(|result| result.errors.into_values().next())
+        {
             return Err(failed(&format!("skep {error}; it keeps trying")));
         }
         // The names that are somebody else's are committed in the next scan, and the client lists them.

@@ -61,7 +61,7 @@ impl Review<'_> {
         };
         let withdrawal = self.state.published().withdrawal;
         let text = match withdrawal.filter(|withdrawal| withdrawal.is_for(turn)) {
-            None => "its visitors are being directed to other nodes; skep status lists an error",
+            None => "its visitors are being directed to other nodes",
             Some(known) if known.ends > self.facts.conditions.now => {
                 "resolvers may still send visitors to it, until the TTL has passed"
             }

@@ -11,7 +11,7 @@ use skep_proto::route::{Issuer, wildcard_of};
 use super::Served;
 use crate::state::State;
 use crate::state::routes::Settings;
-use crate::state::routes::dns::RecordOwner;
+use crate::state::routes::dns::{DnsSettings, RecordOwner};
 
 /// The node label with the addresses at which visitors reach the node.
 pub(crate) const ADDRESS_LABEL: &str = "skep.public-address";
@@ -31,14 +31,14 @@ pub(crate) struct DnsReport {
 pub(crate) struct CallResult {
     /// The version of the settings with which it was made.
     pub settings: u64,
-    pub error: Option<String>,
+    /// By the name or the address that has failed.
+    pub errors: BTreeMap<String, String>,
 }
 
 impl CallResult {
-    /// Returns the error, unless the settings have changed since.
-    pub(crate) fn current_error(&self, state: &State) -> Option<&str> {
-        let is_current = self.settings == state.route_settings_version();
-        self.error.as_deref().filter(|_| is_current)
+    /// Returns the errors, unless the settings have changed since.
+    pub(crate) fn current_errors(&self, state: &State) -> Option<&BTreeMap<String, String>> {
+        (self.settings == state.route_settings_version()).then_some(&self.errors)
     }
 }
 
@@ -93,12 +93,12 @@ impl Wildcards {
     }
 }
 
-/// Returns the name of the TXT record that marks the address records of `name` as a cluster's.
-pub(crate) fn mark_name(name: &str) -> String {
-    match name.strip_prefix("*.") {
-        Some(parent) => format!("_skep-wildcard.{parent}"),
-        None => format!("_skep.{name}"),
-    }
+/// Returns the name of the TXT record that marks the address records of `name` as a cluster's. It is not below `name`,
+/// where it would keep a wildcard record from resolving that.
+pub(crate) fn mark_name(dns: &DnsSettings, name: &str) -> String {
+    let domain = dns.domain_of(name).unwrap_or(name);
+    let labels = name.trim_suffix(domain).replace('*', "_wildcard");
+    format!("{labels}_skep.{domain}")
 }
 
 /// Returns the value of this cluster's marks.
@@ -116,7 +116,7 @@ pub(crate) fn warnings(state: &State) -> Vec<String> {
     let warning = |(name, _): (&String, _)| {
         format!(
             "the DNS records of {name} are not skep's, so they do not follow the cluster; to hand them over, add this record: {} TXT \"{}\"",
-            mark_name(name),
+            mark_name(&state.route_settings().dns, name),
             mark(state)
         )
     };
@@ -131,7 +131,7 @@ pub(crate) fn describe(state: &State, host: &str) -> String {
         return String::new();
     }
     let on = |address: &IpAddr, node| format!("{address} ({})", state.host(node));
-    let floating = dns.floating.iter();
+    let floating = published.floating.iter();
     let floating = floating.filter_map(|address| Some(on(address, published.holder?)));
     let listed = published.addresses.iter();
     match published.names.get(host) {

@@ -94,9 +94,14 @@ impl<'a> Acme<'a> {
             tokens: Vec::new(),
             dns: dns.map_err(|error| before_order(error.to_string()))?,
         };
+        let host = acme
+            .dns
+            .as_ref()
+            .map_or(host, DnsChallenge::host)
+            .to_owned();
         let mut retries = 0..NONCE_RETRIES;
         let result = loop {
-            match acme.run(host).await {
+            match acme.run(&host).await {
                 Err(error) if is_bad_nonce(&error) && retries.next().is_some() => {}
                 result => break result,
             }

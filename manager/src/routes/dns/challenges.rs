@@ -4,12 +4,14 @@
 //! failed order nor its leader.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use hickory_proto::rr::{Record, RecordType};
 use parking_lot::Mutex;
 use prost::Message;
 use skep_proto::encryption::is_public;
 use skep_proto::file::Content;
+use skep_proto::route::wildcard_of;
 use tonic::Status;
 
 use super::DnsError;
@@ -24,6 +26,7 @@ use crate::state::{RouteOperation, State};
 
 /// The name under which they are stored among the keys.
 const KEY: &str = "challenges";
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(300);
 const MAX_ALIASES: usize = 8;
 /// After a day, a record that cannot be removed is left behind.
 const MAX_AGE_MS: u64 = 24 * 3600 * 1000;
@@ -88,7 +91,7 @@ impl<'a> DnsChallenge<'a> {
             let (name, authority) = locate(&provider, host).await?;
             Ok((provider, name, authority))
         };
-        let (provider, name, authority) = match located.await {
+        let (provider, mut name, mut authority) = match located.await {
             Ok(found) => found,
             Err(error) if is_wildcard => return Err(error),
             Err(error) => {
@@ -96,13 +99,31 @@ impl<'a> DnsChallenge<'a> {
                 return Ok(None);
             }
         };
-        if !is_wildcard && is_within(&name, host) && would_hide(&provider, &state, host).await {
-            return Ok(None);
+
+        // A wildcard record does not apply to a name that has another below it (RFC 4592), so this challenge would take
+        // the host out of DNS. That of the wildcard does not.
+        let mut host = host.to_owned();
+        if !is_wildcard && is_within(&name, &host) {
+            let addresses = wildcard_addresses(&provider, &host).await;
+            let record = state.certificate(&host);
+            let has_failed = record.is_some_and(|record| record.failures > 0);
+            if !has_failed && addresses.iter().any(|address| is_public(*address)) {
+                return Ok(None);
+            }
+            // A CA issues few certificates for the same wildcard, so a host that nobody visits yet gets its own.
+            if !addresses.is_empty()
+                && record.is_some_and(|record| record.issued.is_some())
+                && let Some(wildcard) = wildcard_of(&host)
+                && let Ok(found) = locate(&provider, &wildcard).await
+            {
+                (name, authority) = found;
+                host = wildcard;
+            }
         }
 
         let text = Text {
             name,
-            host: host.to_owned(),
+            host,
             ..Text::default()
         };
         Ok(Some(Self {
@@ -111,6 +132,11 @@ impl<'a> DnsChallenge<'a> {
             authority,
             text,
         }))
+    }
+
+    /// The name to order, which may be the wildcard of the requested host.
+    pub(crate) fn host(&self) -> &str {
+        &self.text.host
     }
 
     /// Adds the record, and waits until the CA finds it at whichever name server it asks.
@@ -145,7 +171,7 @@ impl<'a> DnsChallenge<'a> {
         let expected = Expectation {
             kinds: &[RecordType::TXT],
             is_met: &|records: &[Record]| texts_in(records).contains(&text.value),
-            timeout: self.provider.propagation_timeout(),
+            timeout: self.provider.given_timeout().unwrap_or(PROPAGATION_TIMEOUT),
         };
         let late = self
             .authority
@@ -186,21 +212,23 @@ async fn locate(provider: &Provider, host: &str) -> Result<(String, Authority), 
     Ok((name, authority))
 }
 
-/// Whether a challenge would take a reachable site out of DNS. A wildcard record does not apply to a name that has another
-/// below it (RFC 4592). After a failure, DNS-01 is the only way left.
-async fn would_hide(provider: &Provider, state: &State, host: &str) -> bool {
-    let record = state.certificate(host);
-    let Some((_, parent)) = host.split_once('.') else {
-        return false;
-    };
-    if record.is_some_and(|record| record.failures > 0) {
-        return false;
-    }
+/// Returns the addresses of a host if they seem to come from a wildcard record, which also resolves any name below it.
+async fn wildcard_addresses(provider: &Provider, host: &str) -> BTreeSet<std::net::IpAddr> {
     let own = provider.resolver.addresses(host).await;
-    let is_in_use = record.is_some_and(|record| record.issued.is_some())
-        || own.iter().any(|address| is_public(*address));
-    let unused = format!("skep-unused.{parent}");
-    is_in_use && !own.is_empty() && own == provider.resolver.addresses(&unused).await
+    let below = provider
+        .resolver
+        .addresses(&format!("skep-unused.{host}"))
+        .await;
+    let parent = host.split_once('.').map_or(host, |(_, parent)| parent);
+    let beside = provider
+        .resolver
+        .addresses(&format!("skep-unused.{parent}"))
+        .await;
+    if own == below && own == beside {
+        own
+    } else {
+        BTreeSet::new()
+    }
 }
 
 impl RouteCalls {

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_ok};
+use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
@@ -222,6 +223,28 @@ pub(super) struct Expectation<'a> {
 }
 
 impl Authority {
+    /// Whether some server responds, and none meets the expectation in time.
+    pub async fn lacks_everywhere(&self, name: &str, expected: &Expectation<'_>) -> bool {
+        let deadline = Instant::now() + expected.timeout;
+        let mut waits = FuturesUnordered::new();
+        for server in &self.servers {
+            waits.push(await_server(
+                server,
+                vec![name.to_owned()],
+                expected,
+                deadline,
+            ));
+        }
+        let mut is_lacking = false;
+        while let Some(late) = waits.next().await {
+            match late {
+                Some(late) if late.is_empty() => return false,
+                late => is_lacking |= late.is_some(),
+            }
+        }
+        is_lacking
+    }
+
     /// Waits for all servers that respond: resolvers skip the others too. Returns the names that did not get there.
     pub async fn await_propagation(
         &self,

@@ -11,12 +11,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use hickory_proto::rr::RecordType;
+use hickory_proto::rr::{Record, RecordType};
 use skep_proto::env_file;
 use skep_proto::file::Content;
 
 use super::DnsError;
-use super::lookup::{CONCURRENCY, NameServer, Resolver, addresses_in, texts_in};
+use super::lookup::{CONCURRENCY, Expectation, NameServer, Resolver, addresses_in, texts_in};
 use crate::plan::routes::dns::mark_name;
 use crate::state::routes::dns::{DnsSettings, ProviderKind};
 use crate::state::{Operation, RouteOperation, State};
@@ -27,7 +27,8 @@ use script::Script;
 /// The credentials are stored among the keys, so that no service can mount them.
 const KEY: &str = "dns";
 const MAX_CREDENTIALS_BYTES: usize = 16 << 10;
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long the record of a script's test may take to reach the first name server.
+const TEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A shorter value is no secret, and hiding it would garble messages.
 const MIN_HIDDEN_BYTES: usize = 6;
 /// The variables that hold no secret, by the end of their name.
@@ -73,7 +74,12 @@ impl Variables {
     }
 
     fn require(&self, names: &[&str]) -> Result<&str, DnsError> {
-        let missing = || DnsError(format!("--dns-credentials must set {}", names[0]));
+        let missing = || {
+            DnsError(format!(
+                "--dns-credentials must set {} to its value",
+                names[0]
+            ))
+        };
         self.get(names).ok_or_else(missing)
     }
 
@@ -165,13 +171,11 @@ impl Provider {
         Self::new(&state.route_settings().dns, stored_credentials(state)).await
     }
 
-    pub(super) fn propagation_timeout(&self) -> Duration {
+    /// How long a change takes to reach the name servers, if the user has said so.
+    pub(super) fn given_timeout(&self) -> Option<Duration> {
         let mut variables = self.variables.0.iter();
-        let given = variables.find(|(name, _)| name.ends_with("_PROPAGATION_TIMEOUT"));
-        let seconds = given.and_then(|(_, value)| value.parse::<u32>().ok());
-        seconds.map_or(PROPAGATION_TIMEOUT, |seconds| {
-            Duration::from_secs(seconds.into())
-        })
+        let (_, seconds) = variables.find(|(name, _)| name.ends_with("_PROPAGATION_TIMEOUT"))?;
+        Some(Duration::from_secs(seconds.parse::<u32>().ok()?.into()))
     }
 
     /// The TTL in seconds.
@@ -182,16 +186,41 @@ impl Provider {
     /// Adds and removes a record in each domain, under the first of two names that the credentials may change.
     pub(crate) async fn verify(&self) -> Result<(), DnsError> {
         for domain in &self.settings.domains {
-            let attempt = async |label: &str| {
-                let text = Text::for_test(format!("{label}.{domain}"), domain);
-                self.add_text(&text).await?;
-                self.remove_text(&text).await
-            };
-            if let Err(error) = attempt("_acme-challenge").await {
-                attempt("_skep-test").await.map_err(|_| error)?;
+            let mut text = Text::for_test(format!("_acme-challenge.{domain}"), domain);
+            if let Err(error) = self.add_text(&text).await {
+                text.name = format!("_skep-test.{domain}");
+                self.add_text(&text).await.map_err(|_| error)?;
+            }
+            let is_missing = self.is_missing(&text).await;
+            self.remove_text(&text).await?;
+            if is_missing {
+                return Err(DnsError(format!(
+                    "no name server had the TXT record of {} after {TEST_TIMEOUT:?}; if the provider is that slow, \
+                     set EXEC_PROPAGATION_TIMEOUT or HTTPREQ_PROPAGATION_TIMEOUT to the seconds that it needs",
+                    text.name
+                )));
             }
         }
         Ok(())
+    }
+
+    /// Whether a script has reported a success, and the name servers show that it has done nothing.
+    async fn is_missing(&self, text: &Text) -> bool {
+        if !matches!(self.backend, Backend::Script(_)) || self.given_timeout().is_some() {
+            return false;
+        }
+        let Ok(authority) = self.resolver.authority(&text.name).await else {
+            return false;
+        };
+        let expected = Expectation {
+            kinds: &[RecordType::TXT],
+            // A script may write to the target of a CNAME.
+            is_met: &|records: &[Record]| {
+                is_alias(records) || texts_in(records).contains(&text.value)
+            },
+            timeout: TEST_TIMEOUT,
+        };
+        authority.lacks_everywhere(&text.name, &expected).await
     }
 
     /// It succeeds if the value is there already.
@@ -233,10 +262,11 @@ impl Provider {
         names: Vec<String>,
     ) -> BTreeMap<String, Result<Existing, DnsError>> {
         let read = |name: String| async move {
+            let mark = mark_name(&self.settings, &name);
             let result = match &self.backend {
-                Backend::Cloudflare(api) => api.read(&name).await,
-                Backend::Rfc2136(server) => read_from(&server.server, &name).await,
-                Backend::Script(_) => self.read_published(&name).await,
+                Backend::Cloudflare(api) => api.read(&name, &mark).await,
+                Backend::Rfc2136(server) => read_from(&server.server, &name, &mark).await,
+                Backend::Script(_) => self.read_published(&name, &mark).await,
             };
             let result = self.explain(result, format_args!("read the records of {name}"));
             (name, result)
@@ -249,11 +279,11 @@ impl Provider {
     }
 
     /// A script lists no records, and may ignore the TTL.
-    async fn read_published(&self, name: &str) -> Result<Existing, DnsError> {
+    async fn read_published(&self, name: &str, mark: &str) -> Result<Existing, DnsError> {
         let authority = self.resolver.authority(name).await?;
         let mut result = Err(DnsError("it has no name server".to_owned()));
         for server in &authority.servers {
-            result = read_from(server, name).await;
+            result = read_from(server, name, mark).await;
             if result.is_ok() {
                 break;
             }
@@ -274,14 +304,18 @@ impl Provider {
     }
 }
 
-async fn read_from(server: &NameServer, name: &str) -> Result<Existing, DnsError> {
+fn is_alias(records: &[Record]) -> bool {
+    records
+        .iter()
+        .any(|record| record.record_type() == RecordType::CNAME)
+}
+
+async fn read_from(server: &NameServer, name: &str, mark: &str) -> Result<Existing, DnsError> {
     let records = server.records(name, &ADDRESS_TYPES).await?;
-    let marks = server.records(&mark_name(name), &[RecordType::TXT]).await?;
+    let marks = server.records(mark, &[RecordType::TXT]).await?;
     Ok(Existing {
         addresses: addresses_in(&records),
-        is_alias: records
-            .iter()
-            .any(|record| record.record_type() == RecordType::CNAME),
+        is_alias: is_alias(&records),
         ttl: records.iter().map(|record| record.ttl).max(),
         marks: texts_in(&marks),
     })

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hickory_proto::rr::Record;
@@ -18,6 +19,9 @@ use crate::plan::routes::dns::{CallResult, mark, mark_name};
 use crate::routes::calls::RouteCalls;
 use crate::routes::served;
 use crate::state::{RecordOwner, State};
+
+/// After that, it is an error that users see. The comparison is repeated.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 type Results<T> = BTreeMap<String, Result<T, DnsError>>;
 
@@ -62,7 +66,7 @@ impl Comparison<'_> {
         let existing = self.found[name].as_ref().map_err(Clone::clone)?;
         let owner = owner(name, &self.found, &self.mark).unwrap_or(RecordOwner::Other);
         let is_marked = existing.marks.contains(&self.mark);
-        let mark = Text::new(mark_name(name), self.mark.clone());
+        let mark = Text::new(mark_name(&self.provider.settings, name), self.mark.clone());
         let is_current = existing.addresses == self.target.addresses
             && existing.ttl.is_none_or(|ttl| ttl == self.provider.ttl());
 
@@ -104,7 +108,7 @@ impl Comparison<'_> {
                 let addresses = addresses_in(records);
                 !addresses.is_empty() && addresses.is_disjoint(&self.target.withdrawn)
             },
-            timeout: self.provider.propagation_timeout(),
+            timeout: self.provider.given_timeout().unwrap_or(PROPAGATION_TIMEOUT),
         };
         for (domain, names) in by_domain {
             let late = match self.provider.resolver.authority(domain).await {
@@ -128,22 +132,27 @@ impl RouteCalls {
 
     /// A name that fails holds up no other.
     pub(crate) async fn sync_records(&self, target: &RecordTarget) -> Result<Output, Status> {
+        let results = self.compare(target).await.unwrap_or_else(|error| {
+            let names = target.names.union(&target.released);
+            names
+                .map(|name| (name.clone(), Err(error.clone())))
+                .collect()
+        });
         let mut owners = BTreeMap::new();
-        let mut error = None;
-        let results = self.compare(target).await;
-        let results = results.unwrap_or_else(|error| [(String::new(), Err(error))].into());
+        let mut errors = BTreeMap::new();
         for (name, result) in results {
             match result {
                 Ok(owner) if target.names.contains(&name) => drop(owners.insert(name, owner)),
                 Ok(_) => {}
-                Err(failure) => drop(error.get_or_insert_with(|| failure.to_string())),
+                Err(error) => drop(errors.insert(name, error.to_string())),
             }
         }
+        let first = errors.values().next().cloned();
         self.proxies.dns.lock().records = Some(CallResult {
             settings: target.settings,
-            error: error.clone(),
+            errors,
         });
-        Ok(Output::Records(owners, error))
+        Ok(Output::Records(owners, first))
     }
 
     async fn compare(&self, target: &RecordTarget) -> Result<Results<RecordOwner>, DnsError> {
@@ -183,7 +192,7 @@ impl RouteCalls {
         let version = state.route_settings_version();
         drop(state);
 
-        let mut error = None;
+        let mut errors = BTreeMap::new();
         for address in &settings.dns.floating {
             let mut hook = Command::new(&settings.dns.hook);
             hook.args([
@@ -194,12 +203,16 @@ impl RouteCalls {
             .env("SKEP_NODE_ADDRESS", node.address.to_string());
             if let Err(failure) = script::run(&mut hook).await {
                 let host = &node.description.hostname;
-                error = Some(format!("cannot move {address} to {host}: {failure}"));
+                errors.insert(
+                    address.to_string(),
+                    format!("cannot move {address} to {host}: {failure}"),
+                );
             }
         }
+        let error = errors.values().next().cloned();
         self.proxies.dns.lock().hook = Some(CallResult {
             settings: version,
-            error: error.clone(),
+            errors,
         });
         error.map_or(Ok(Output::PhaseDone), |error| Err(Status::unknown(error)))
     }

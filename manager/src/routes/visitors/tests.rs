@@ -27,6 +27,7 @@ struct Site {
     holder: Option<u128>,
     released: BTreeSet<String>,
     is_provider_down: bool,
+    is_hook_stuck: bool,
 }
 
 impl Site {
@@ -70,6 +71,7 @@ impl Site {
             holder: None,
             released: BTreeSet::new(),
             is_provider_down: false,
+            is_hook_stuck: false,
         };
         site.run(40);
         site
@@ -95,7 +97,7 @@ impl Site {
                             None,
                         )
                     }
-                    Call::MoveAddress { holder, .. } => {
+                    Call::MoveAddress { holder, .. } if !self.is_hook_stuck => {
                         self.holder = Some(holder.bits());
                         Output::PhaseDone
                     }
@@ -231,6 +233,21 @@ fn a_floating_address_leaves_a_node_that_stops_and_does_not_return() {
     assert_eq!(site.holder, Some(3));
     site.turn(2, NodeState::Up, 120);
     assert_eq!(site.holder, Some(3));
+}
+
+#[test]
+fn the_records_get_a_floating_address_only_once_it_has_moved() {
+    let mut site = Site::new(&RECORDS);
+    site.is_hook_stuck = true;
+    let texts = FLOATING.map(|(name, text)| (name.to_owned(), text.to_owned()));
+    let settings = Settings::clone(site.world.state.route_settings()).with(&texts.into());
+    site.world
+        .operate(site.world.state.put_route_settings(settings.unwrap()));
+    site.turn(2, NodeState::Down, 10);
+    assert_eq!(site.records, [1, 3]);
+    site.is_hook_stuck = false;
+    site.run(5);
+    assert_eq!(site.records, [99]);
 }
 
 #[test]

@@ -153,11 +153,13 @@ pub(crate) fn is_within(name: &str, domain: &str) -> bool {
 pub struct Published {
     /// The log index of its last change.
     pub(crate) version: u64,
-    /// What the cluster's own records hold, unless it has a floating address.
+    /// What the cluster's own records hold, unless `floating` has an address.
     pub addresses: BTreeMap<IpAddr, NodeId>,
     /// The node that has the floating addresses.
     pub holder: Option<NodeId>,
-    /// It rises with each new holder.
+    /// The floating addresses that the hook has once put on a node.
+    pub(crate) floating: BTreeSet<IpAddr>,
+    /// It rises with each new holder, also after a restore.
     pub(crate) generation: u64,
     pub(crate) withdrawal: Option<Withdrawal>,
     /// The names that have been examined at the provider.

@@ -90,6 +90,16 @@ impl Visitor {
         repeat(timing, move || self.visit(endpoint))
     }
 
+    /// Sends one request.
+    ///
+    /// # Errors
+    /// Says why it was lost.
+    pub async fn check(&self, endpoint: &ProbeEndpoint) -> anyhow::Result<()> {
+        self.visit(endpoint)
+            .await
+            .map_err(|error| anyhow::anyhow!("{error}"))
+    }
+
     async fn visit(&self, endpoint: &ProbeEndpoint) -> Result<(), ProbeError> {
         let stream = self
             .connect(&endpoint.host, endpoint.address.port())

@@ -41,7 +41,7 @@ impl<'a> Zone<'a> {
             String::new()
         };
         let own = format!(
-            "{head}{second}ns1 A {primary}\nold A {}\n",
+            "{head}{second}ns1 A {primary}\n*.lan A {primary}\nold A {}\n",
             cluster.lab.address("node-2").unwrap_or(primary)
         );
         put(cluster, "outside", "/run/example.zone", own);
@@ -222,7 +222,7 @@ fn a_wildcard_is_issued_and_renewed_with_a_slow_secondary_and_a_lost_leader() {
 #[ignore = "slow tier"]
 fn a_cname_delegates_the_challenge_of_a_domain_without_a_provider() {
     let cluster = Cluster::up(SKEP, 1, 0);
-    let _zone = Zone::start(&cluster, false);
+    let zone = Zone::start(&cluster, false);
     let resolver = format!("{}:53", cluster.lab.address("outside").unwrap());
     let root = start_pebble(&cluster, Some(&resolver));
     cluster.skep_ok(ON, &format!("{PROVIDER} --acme on"));
@@ -245,6 +245,31 @@ fn a_cname_delegates_the_challenge_of_a_domain_without_a_provider() {
         11,
         "not below a --dns-domain",
     );
+
+    // A challenge below this host would keep the wildcard record from resolving it.
+    deploy(
+        &cluster,
+        &create("wiki", 0, "https://wiki.lan.example.test,tls=acme"),
+    );
+    let certificate =
+        || Client::new(&cluster, (ON, 443), "wiki.lan.example.test", &root).certificate();
+    let first = certificate();
+    cluster.until("the challenge is removed", || {
+        !zone.dig("wiki.lan.example.test").is_empty()
+    });
+    cluster.skep_ok(ON, "route renew wiki.lan.example.test");
+    cluster.until("the certificate is renewed", || {
+        assert!(!zone.dig("wiki.lan.example.test").is_empty());
+        certificate() != first
+    });
+
+    put(&cluster, ON, "/run/idle.env", "EXEC_PATH=/bin/true");
+    ends(
+        &cluster,
+        "route config --dns-provider exec --dns-credentials /run/idle.env",
+        1,
+        "no name server had",
+    );
 }
 
 #[test]
@@ -258,7 +283,7 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
         &create(
             "shop",
             3,
-            "https://shop.example.test,port=80 --route https://old.example.test",
+            "https://shop.example.test,port=80 --constraint node.hostname!=node-3 --route https://old.example.test",
         ),
     );
     let enable = format!("{PROVIDER} --dns-records on --dns-ttl 2");
@@ -278,6 +303,7 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
     );
     deploy(&cluster, &create("new", 1, "http://new.example.test"));
     assert!(!zone.dig("new.example.test").is_empty());
+    hand_over_a_host_of_a_wildcard_record(&zone);
     let has = |nodes: &[&str]| zone.dig("shop.example.test") == zone.addresses(nodes);
     cluster.until("all nodes are listed", || has(&all));
 
@@ -307,6 +333,26 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
         problems(&cluster, ON).contains("visitors of old.example.test are")
     });
     assert_eq!(zone.dig("old.example.test"), zone.addresses(&["node-2"]));
+}
+
+fn hand_over_a_host_of_a_wildcard_record(zone: &Zone<'_>) {
+    let cluster = zone.cluster;
+    deploy(cluster, &create("wiki", 0, "http://wiki.lan.example.test"));
+    let warnings = cluster.skep_output(ON, "route ls").err;
+    let (_, mark) = warnings.trim().rsplit_once("add this record: ").unwrap();
+    let primary = cluster.lab.address("outside").unwrap();
+    let mark = mark.replace(" TXT", " 2 TXT");
+    zone.shell(&format!("printf 'server {primary}\\nupdate add {mark}\\nsend\\n' | nsupdate -y hmac-sha256:skep:{SECRET}"));
+    assert_eq!(
+        zone.dig("wiki.lan.example.test"),
+        zone.addresses(&["outside"])
+    );
+
+    cluster.skep_ok(ON, "route config --dns-records on");
+    assert!(
+        zone.dig("wiki.lan.example.test")
+            .is_superset(&zone.addresses(&[ON]))
+    );
 }
 
 /// Reboots node-3 while a client keeps each DNS response for its whole TTL, and requests all its addresses.
@@ -359,11 +405,11 @@ fn a_floating_address_moves_to_a_node_that_serves() {
     cluster.shell(ON, "rm /run/refuse");
     cluster.skep_ok(ON, enable);
     let holder = || cluster.shell(ON, "cat /run/holder");
-    assert_eq!(holder().trim(), "192.0.2.9 node-2 1");
+    assert!(holder().starts_with("192.0.2.9 node-2 "));
 
     cluster.lab.kill("node-2").unwrap();
     cluster.until("the address moves", || {
-        holder().trim() == "192.0.2.9 node-3 2"
+        holder().starts_with("192.0.2.9 node-3 ")
     });
     assert!(!problems(&cluster, ON).contains("dns-failing"));
 }

@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::{Existing, Text, Variables};
-use crate::plan::routes::dns::mark_name;
 use crate::routes::dns::DnsError;
 use crate::routes::dns::lookup::ancestors;
 use crate::state::routes::dns::is_within;
@@ -136,7 +135,7 @@ impl Cloudflare {
         })
     }
 
-    pub async fn read(&self, name: &str) -> Result<Existing, DnsError> {
+    pub async fn read(&self, name: &str, mark: &str) -> Result<Existing, DnsError> {
         let all = self.all_records(self.zone_of(name).await?).await?;
         let at = |name: &str| Vec::from_iter(all.iter().filter(|record| record.name == name));
 
@@ -147,7 +146,7 @@ impl Cloudflare {
             _ => at(name),
         };
         let addresses = resolving.iter().filter(|record| record.address().is_some());
-        let marks = at(&mark_name(name)).into_iter().filter_map(Record::text);
+        let marks = at(mark).into_iter().filter_map(Record::text);
         Ok(Existing {
             addresses: resolving
                 .iter()

@@ -1,11 +1,14 @@
 //! A user's command or webhook. `present` and `cleanup` are the calls of lego's providers `exec` and `httpreq`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::net::IpAddr;
+use std::os::unix::fs::FileExt;
 use std::process::Stdio;
 use std::time::Duration;
 
 use reqwest::Url;
+use rustix::fs::{MemfdFlags, memfd_create};
 use serde::Serialize;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -168,32 +171,44 @@ impl Script {
 /// Runs a user's program on this manager. The error has the last line of its output.
 pub(in crate::routes::dns) async fn run(command: &mut Command) -> Result<(), DnsError> {
     let path = command.as_std().get_program().display().to_string();
+    let failed =
+        |error: std::io::Error| DnsError::of(format_args!("run {path} on the leader"), &error);
+    // A pipe would stay open for as long as a child that the program has left behind.
+    let output = memfd_create("output", MemfdFlags::CLOEXEC);
+    let output = File::from(output.map_err(|error| failed(error.into()))?);
     let child = command
         .stdin(Stdio::null())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
+        .stdout(output.try_clone().map_err(failed)?)
+        .stderr(output.try_clone().map_err(failed)?)
         .process_group(0)
         .spawn();
-    let failed = |error| DnsError::of(format_args!("run {path} on the leader"), &error);
-    let child = child.map_err(failed)?;
+    let mut child = child.map_err(failed)?;
     let mut group = ProcessGroup(child.id());
-    let Ok(output) = timeout(COMMAND_TIMEOUT, child.wait_with_output()).await else {
+    let Ok(status) = timeout(COMMAND_TIMEOUT, child.wait()).await else {
         return Err(DnsError(format!(
             "{path} did not end within {COMMAND_TIMEOUT:?}"
         )));
     };
     group.0 = None;
+    let status = status.map_err(failed)?;
+    if status.success() {
+        return Ok(());
+    }
 
-    let output = output.map_err(failed)?;
-    output.status.success().ok_or_else(|| {
-        let text = String::from_utf8_lossy_owned([output.stdout, output.stderr].concat());
-        let line = text
-            .trim()
-            .lines()
-            .next_back()
-            .unwrap_or("it printed nothing");
-        DnsError(format!("{path} failed ({}): {line}", output.status))
-    })
+    let mut tail = vec![0; MAX_RESPONSE_BYTES];
+    let start = output
+        .metadata()
+        .map_err(failed)?
+        .len()
+        .saturating_sub(tail.len() as u64);
+    let length = output.read_at(&mut tail, start).map_err(failed)?;
+    let text = String::from_utf8_lossy(&tail[..length]);
+    let line = text
+        .trim()
+        .lines()
+        .next_back()
+        .unwrap_or("it printed nothing");
+    Err(DnsError(format!("{path} failed ({status}): {line}")))
 }
 
 /// Kills a program with its children when its call is cancelled, so that it cannot undo what the next call does.

@@ -214,7 +214,7 @@ async fn cloudflare_adds_an_address_before_it_removes_one_and_keeps_its_proxy() 
         ("a.example.com", "A", "192.0.2.1", false),
         ("a.example.com", "A", "192.0.2.2", false),
         ("a.example.com", "MX", "mail.example.com", false),
-        ("_skep.a.example.com", "TXT", "\"mark\"", false),
+        ("a._skep.example.com", "TXT", "\"mark\"", false),
         ("*.example.com", "A", "192.0.2.1", true),
     ] {
         let ttl = if proxied { 1 } else { 3600 };
@@ -253,7 +253,7 @@ async fn cloudflare_adds_an_address_before_it_removes_one_and_keeps_its_proxy() 
     let expected = [
         "a.example.com 192.0.2.2 60 false",
         "a.example.com mail.example.com 3600 false",
-        "_skep.a.example.com mark 3600 false",
+        "a._skep.example.com mark 3600 false",
         "a.example.com 192.0.2.3 60 false",
         "*.example.com 192.0.2.3 1 true",
     ];
@@ -405,4 +405,20 @@ async fn a_command_gets_the_arguments_of_lego_and_its_variables() {
             "{error}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_command_has_ended_although_its_child_goes_on() {
+    let mut command = tokio::process::Command::new("sh");
+    // The child ends with the pipe that this test holds.
+    let (reader, writer) = std::io::pipe().unwrap();
+    let path = format!(
+        "/proc/{}/fd/{}",
+        std::process::id(),
+        std::os::fd::AsRawFd::as_raw_fd(&reader)
+    );
+    script::run(command.args(["-c", &format!("cat {path} & echo started")]))
+        .await
+        .unwrap();
+    drop(writer);
 }
