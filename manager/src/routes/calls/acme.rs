@@ -49,6 +49,8 @@ const NONCE_RETRIES: usize = 5;
 /// One order. Dropping it withdraws its challenges.
 pub(super) struct Acme<'a> {
     calls: &'a RouteCalls,
+    /// The host that gets the certificate. Hosts that order their wildcard share that order.
+    requester: &'a str,
     settings: Arc<Settings>,
     http: Http,
     tokens: Vec<String>,
@@ -79,7 +81,7 @@ impl Drop for Acme<'_> {
 
 impl<'a> Acme<'a> {
     /// Returns the chain and the key in PEM.
-    pub async fn order(calls: &'a RouteCalls, host: &str) -> Result<Content, OrderError> {
+    pub async fn order(calls: &'a RouteCalls, host: &'a str) -> Result<Content, OrderError> {
         let settings = calls.store.stale().route_settings().clone();
         let before_order = |reason: String| OrderError {
             has_ordered: false,
@@ -89,6 +91,7 @@ impl<'a> Acme<'a> {
         let dns = DnsChallenge::choose(calls, host).await;
         let mut acme = Self {
             calls,
+            requester: host,
             settings,
             http,
             tokens: Vec::new(),
@@ -150,6 +153,7 @@ impl<'a> Acme<'a> {
     async fn resume(&self, host: &str) -> Result<Option<(Order, String)>, Error> {
         let (state, name) = (self.calls.store.stale(), self.account_name());
         let open = orders::open(&state, wall_time()).remove(host);
+        let open = open.filter(|open| !orders::has_key(&state, self.requester, &open.key));
         let (Some(open), Some((_, credentials))) = (
             open.filter(|open| open.account == name),
             state.route_key(&name),

@@ -35,12 +35,7 @@ pub(super) fn open(state: &State, wall: WallTime) -> BTreeMap<String, OpenOrder>
     let stored = stored::AcmeOrders::decode(content.bytes());
     let mut orders = BTreeMap::new();
     for (host, order) in stored.unwrap_or_default().orders {
-        let issued = state
-            .certificate(&host)
-            .and_then(|record| record.issued.as_ref());
-        let key = pem::normalized(order.key.as_bytes());
-        let is_finished =
-            issued.is_some_and(|issued| pem::normalized(issued.pem.bytes()).contains(&key));
+        let is_finished = has_key(state, &host, &order.key);
         if !is_finished && wall.unix_millis().saturating_sub(order.placed) < MAX_AGE_MS {
             let order = OpenOrder {
                 account: order.account,
@@ -52,6 +47,15 @@ pub(super) fn open(state: &State, wall: WallTime) -> BTreeMap<String, OpenOrder>
         }
     }
     orders
+}
+
+/// Whether the certificate of a host has this key, and so comes from the order of that key.
+pub(super) fn has_key(state: &State, host: &str, key: &str) -> bool {
+    let issued = state
+        .certificate(host)
+        .and_then(|record| record.issued.as_ref());
+    let key = pem::normalized(key.as_bytes());
+    issued.is_some_and(|issued| pem::normalized(issued.pem.bytes()).contains(&key))
 }
 
 /// The operation that stores an order, and drops those that have ended.
