@@ -114,7 +114,9 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     }
     let (_dashboard, browser) = open_dashboard(&cluster);
     let shows = |view: &str, selector: &str, text: &str| {
-        browser.run(&format!("location.hash = '{view}'"));
+        browser.run(&format!(
+            "if (location.hash.split('?')[0] !== '#{view}') location.hash = '{view}'"
+        ));
         cluster.until(&format!("{view}: {selector} shows {text}"), || {
             browser.text(selector).contains(text)
         });
@@ -149,6 +151,7 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
 
     shows("events", "#pager", "1\u{2013}50 of");
     browser.run("document.querySelector('#pager button:enabled').click()");
+    browser.reload();
     shows("events", "#pager", "51\u{2013}");
     browser.run("filter.value = 'agent'; filter.dispatchEvent(new Event('input'))");
     shows("events", "main", "agent.node-2");

@@ -92,6 +92,8 @@ fn an_outage_is_never_shown_as_current_and_a_redraw_disturbs_nothing() {
         let mark = "const link = document.querySelector('h2 button:enabled'); link.focus(); window.focused = link;
             const cell = document.querySelector('td[data-label=By]'); getSelection().selectAllChildren(cell);
             cell.scrollIntoView(); window.cell = cell; window.selected = String(getSelection()); window.top0 = cell.getBoundingClientRect().top";
+        // New rows for tasks are then above the screen.
+        page.browser.resize(360, 150);
         page.browser.run(mark);
         cluster.lab.kill("node-3").unwrap();
         cluster.until("the page shows the loss", || {

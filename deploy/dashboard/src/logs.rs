@@ -58,12 +58,18 @@ pub(crate) async fn of_run(client: &Client, reference: &str, number: &str) -> Re
         .into_iter();
     let run = runs.find(|run| run.number.to_string() == number);
     let run = run.ok_or_else(|| RpcError::new(Code::NotFound, "this run is no longer listed"))?;
+    let earlier_end =
+        runs.find_map(|earlier| earlier.ended_ms.filter(|end| *end <= run.started_ms));
+    let since = run
+        .started_ms
+        .saturating_sub(CLOCK_MARGIN_MS)
+        .max(earlier_end.unwrap_or(0));
     let nanos = |millis: u64| millis.saturating_mul(1_000_000);
     let request = if run.tasks.is_empty() {
         wire::LogsRequest {
             references: vec![reference.to_owned()],
             range: Some(wire::LogRange {
-                since_ns: Some(nanos(run.started_ms.saturating_sub(CLOCK_MARGIN_MS))),
+                since_ns: Some(nanos(since)),
                 until_ns: run.ended_ms.map(nanos),
                 ..Default::default()
             }),

@@ -45,6 +45,13 @@ impl<'a> Zone<'a> {
             cluster.lab.address("node-2").unwrap_or(primary)
         );
         put(cluster, "outside", "/run/example.zone", own);
+        // With its own root zone, bind9 follows a CNAME and asks no other server.
+        put(
+            cluster,
+            "outside",
+            "/run/root.zone",
+            format!("{head}ns1.example.test. A {primary}\n"),
+        );
         put(
             cluster,
             "outside",
@@ -55,7 +62,8 @@ impl<'a> Zone<'a> {
         let options = |address: &str| {
             format!(
                 "options {{ directory \"/run\"; pid-file \"{address}.pid\"; session-keyfile none; listen-on {{ {address}; }}; \
-             listen-on-v6 {{ none; }}; recursion no; dnssec-validation no; notify no; allow-transfer {{ any; }}; }}; controls {{ }};\n"
+             listen-on-v6 {{ none; }}; allow-recursion {{ any; }}; dnssec-validation no; notify no; allow-transfer {{ any; }}; }}; controls {{ }};\n\
+             zone \".\" {{ type primary; file \"root.zone\"; }};\n"
             )
         };
         put(
@@ -301,7 +309,7 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
         0,
         "the DNS records of old.example.test are not skep's",
     );
-    deploy(&cluster, &create("new", 1, "http://new.example.test"));
+    deploy(&cluster, &create("new", 2, "http://new.example.test"));
     assert!(!zone.dig("new.example.test").is_empty());
     hand_over_a_host_of_a_wildcard_record(&zone);
     let has = |nodes: &[&str]| zone.dig("shop.example.test") == zone.addresses(nodes);
