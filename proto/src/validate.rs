@@ -18,7 +18,9 @@ pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use isolation::remapped;
 pub use mount::{add_tmpfs_option, volume_driver, volume_name};
-pub use network::{encryption_warning, is_encrypted, network, network_options};
+pub use network::{
+    Ipv4Only, encryption_warning, is_encrypted, network, network_options, refuse_ipv6,
+};
 pub use sizes::{duration, labels, node_description, node_volumes, service_sizes, volume_sizes};
 pub use standalone::{container_name, dns_names, standalone};
 pub use token::token;

@@ -146,6 +146,10 @@ pub const AVAILABILITIES: [(&str, wire::Availability); 3] = [
 
 fn read_pool(fields: &mut DockerFields, spec: &mut ClusterSpec) -> anyhow::Result<()> {
     let pools = fields.texts("DefaultAddrPool");
+    for pool in &pools {
+        skep_proto::validate::refuse_ipv6(pool)
+            .with_context(|| format!("DefaultAddrPool: \"{pool}\""))?;
+    }
     let parse = |it: &String| {
         it.parse()
             .with_context(|| format!("DefaultAddrPool: \"{it}\""))

@@ -319,7 +319,7 @@ fn a_network_of_compose_becomes_an_overlay() {
         ),
         (
             "{ipam: {config: [{subnet: 'fd00::/64'}]}}",
-            "overlays have no IPv6",
+            "fd00::/64 is ignored: overlays and bridges are IPv4 only",
         ),
     ] {
         let file = |network| {

@@ -8,6 +8,25 @@ use super::{Invalid, invalid, labels, name};
 use crate::network::{ENCRYPTED_OPTION, MTU_OPTION, NetworkSpec, Predefined, unsupported_reason};
 use crate::spec::{PortSpec, PublishMode, ServiceSpec};
 
+/// The error for a network that is given an IPv6 subnet or address.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+#[error(
+    "overlays and bridges are IPv4 only; containers need no IPv6 subnet to connect to IPv6 addresses"
+)]
+pub struct Ipv4Only;
+
+/// Checks that the text of a network's subnet or address is not an IPv6 one.
+///
+/// # Errors
+/// Fails if it is.
+pub fn refuse_ipv6(text: &str) -> Result<(), Ipv4Only> {
+    let address = text.split_once('/').map_or(text, |(address, _)| address);
+    match address.parse::<std::net::Ipv6Addr>() {
+        Ok(_) => Err(Ipv4Only),
+        Err(_) => Ok(()),
+    }
+}
+
 /// Checks a network's spec.
 ///
 /// # Errors

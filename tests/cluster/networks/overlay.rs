@@ -196,8 +196,10 @@ fn a_network_has_the_requested_mtu() {
         "{}",
         ingress.err
     );
-    let six = create(&["--ipv6"]);
-    assert!(six.err.contains("only IPv4"), "{}", six.err);
+    for option in ["--ipv6", "--subnet=fd00:1::/64", "--gateway=fd00:1::1"] {
+        let six = create(&[option]);
+        assert!(six.err.contains("are IPv4 only"), "{}", six.err);
+    }
     let mtu = "com.docker.network.driver.mtu";
     let made = create(&["--opt", &format!("{mtu}=1400")]);
     assert_eq!(made.code, 0, "{}", made.err);

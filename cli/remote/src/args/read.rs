@@ -218,6 +218,15 @@ pub(crate) fn reserved(text: &str) -> Result<(String, u64), String> {
     Ok((kind, amount))
 }
 
+/// Parses a subnet or an address of a network, which is IPv4.
+pub(crate) fn ipv4<T>(text: &str) -> anyhow::Result<T>
+where
+    T: std::str::FromStr<Err: std::error::Error + Send + Sync + 'static>,
+{
+    skep_proto::validate::refuse_ipv6(text)?;
+    Ok(text.parse()?)
+}
+
 /// Parses `spread=KEY`.
 ///
 /// # Errors

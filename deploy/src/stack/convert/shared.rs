@@ -119,14 +119,9 @@ fn ranges(fields: &Fields<'_>) -> Result<Ranges, ComposeError> {
     let mut configs = ipam.items("config")?;
     configs.retain(|config| {
         let subnet = config.text("subnet").ok().flatten().unwrap_or_default();
-        let ipv6 = subnet.parse::<ipnet::Ipv6Net>().is_ok();
-        if ipv6 {
-            config.warn(
-                "subnet",
-                format!("{subnet} is ignored: overlays have no IPv6"),
-            );
-        }
-        !ipv6
+        skep_proto::validate::refuse_ipv6(subnet)
+            .inspect_err(|error| config.warn("subnet", format!("{subnet} is ignored: {error}")))
+            .is_ok()
     });
     if configs.len() > 1 {
         return Err(ipam.wrong_at(

@@ -27,6 +27,11 @@ const BRIDGE_OPTIONS: [(&str, &str); 5] = [
 /// # Errors
 /// Names the field that is invalid or unsupported.
 pub fn network(json: Value) -> Result<NetworkSpec> {
+    ensure!(
+        json["EnableIPv6"] != true,
+        "EnableIPv6: {}",
+        validate::Ipv4Only
+    );
     let (mut it, mut unread) = model::NetworkSpec::read(DockerFields::new(json));
     unread.refuse_invalid()?;
     let scopes = [("bridge", "local"), ("overlay", "swarm")];
@@ -37,6 +42,13 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
     )?;
     ensure!(it.ipv4 != Some(false), "EnableIPv4: every network has IPv4");
     named("Driver", &it.ipam.driver, &[("default", ())]).context("IPAM")?;
+    for range in &it.ipam.config {
+        let ip_range = range.ip_range.as_deref().unwrap_or_default();
+        for text in [&range.subnet, &range.gateway, ip_range] {
+            validate::refuse_ipv6(text)
+                .map_err(|error| anyhow::anyhow!("IPAM.Config: \"{text}\": {error}"))?;
+        }
+    }
     let range = it.ipam.config.pop().unwrap_or_default();
     ensure!(
         it.ipam.config.is_empty(),

@@ -386,6 +386,23 @@ fn a_network_is_read_whole_or_refused() {
 }
 
 #[test]
+fn a_network_with_ipv6_is_told_that_overlays_are_ipv4_only() {
+    let ipv4 = json!({"Subnet": "10.9.0.0/24"});
+    for fields in [
+        json!({"EnableIPv6": true}),
+        json!({"IPAM": {"Config": [{"Subnet": "fd00:1::/64"}]}}),
+        json!({"IPAM": {"Config": [{"Subnet": "fd00:1::/64"}, ipv4]}}),
+        json!({"IPAM": {"Config": [{"Subnet": "10.9.0.0/24", "Gateway": "fd00:1::1"}]}}),
+    ] {
+        let error = network(fields).unwrap_err().to_string();
+        assert!(
+            error.contains("overlays and bridges are IPv4 only"),
+            "{error}"
+        );
+    }
+}
+
+#[test]
 fn spellings_are_kept_and_an_image_without_a_digest_follows_its_tag() {
     let container = json!({
         "Image": "app",

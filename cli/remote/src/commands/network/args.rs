@@ -5,8 +5,10 @@ use std::net::Ipv4Addr;
 use clap::{Args, Subcommand};
 use ipnet::Ipv4Net;
 use skep_proto::endpoint::Link;
+use skep_proto::validate::Ipv4Only;
 
 use crate::args::objects::{InspectArgs, ListArgs};
+use crate::args::read;
 use crate::output::Format;
 
 /// Subcommands of `skep network`.
@@ -107,13 +109,13 @@ pub(crate) struct CreateArgs {
     #[arg(long, short, default_value = "auto", value_parser = ["auto", "overlay", "bridge"])]
     pub driver: String,
     /// Subnet in CIDR format [default: from the cluster's address pool].
-    #[arg(long, value_name = "SUBNET")]
+    #[arg(long, value_name = "SUBNET", value_parser = read::ipv4::<Ipv4Net>)]
     pub subnet: Option<Ipv4Net>,
     /// Gateway address [default: the first of the subnet].
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = read::ipv4::<Ipv4Addr>)]
     pub gateway: Option<Ipv4Addr>,
     /// Allocate addresses only from this part of the subnet.
-    #[arg(long, value_name = "SUBNET")]
+    #[arg(long, value_name = "SUBNET", value_parser = read::ipv4::<Ipv4Net>)]
     pub ip_range: Option<Ipv4Net>,
     /// Create the ingress network, after removing the current one.
     #[arg(long)]
@@ -156,18 +158,11 @@ impl UnsupportedArgs {
     /// # Errors
     /// Fails with the reason and an alternative.
     pub(crate) fn refuse(&self) -> anyhow::Result<()> {
-        for (typed, why) in [
-            (
-                self.ipv6,
-                "--ipv6: networks support only IPv4 in this release; remove the option",
-            ),
-            (
-                !self.aux_address.is_empty(),
-                "--aux-address: single addresses cannot be reserved; keep them outside an --ip-range instead",
-            ),
-        ] {
-            anyhow::ensure!(!typed, why);
-        }
+        anyhow::ensure!(!self.ipv6, "--ipv6: {Ipv4Only}; remove the option");
+        anyhow::ensure!(
+            self.aux_address.is_empty(),
+            "--aux-address: single addresses cannot be reserved; keep them outside an --ip-range instead"
+        );
         Ok(())
     }
 }

@@ -128,7 +128,8 @@ pub(crate) struct InitArgs {
         long,
         value_name = "SUBNET",
         default_value = "10.0.0.0/8",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = read::ipv4::<Ipv4Net>
     )]
     pub default_addr_pool: Vec<Ipv4Net>,
     /// Prefix length of those subnets.
@@ -215,7 +216,8 @@ pub(crate) struct ClusterArgs {
         long,
         value_name = "SUBNET",
         visible_alias = "default-addr-pool",
-        value_delimiter = ','
+        value_delimiter = ',',
+        value_parser = read::ipv4::<Ipv4Net>
     )]
     pub default_addr_pool_add: Vec<Ipv4Net>,
     /// Enable or disable autolock. Enabling it prints a new unlock key.
