@@ -13,6 +13,7 @@ mod describe;
 mod fake;
 mod gro;
 mod handle;
+mod ipv6;
 mod link;
 mod linux;
 mod neighbour;
@@ -145,6 +146,11 @@ pub trait Kernel: Send + Sync + 'static {
     /// Returns the content of netd's nftables tables in a namespace. By default none, so a check rewrites them.
     fn rules(&self, _ns: &Ns) -> impl Future<Output = Result<Ruleset, KernelError>> + Send {
         ready(Ok(Ruleset::default()))
+    }
+
+    /// Returns whether the firewall of another program on the node drops the IPv6 packets of containers.
+    fn blocks_ipv6_forwarding(&self) -> impl Future<Output = Result<bool, KernelError>> + Send {
+        ready(Ok(false))
     }
 
     /// Reads sysctls below `/proc/sys/net`; `None` for one that does not exist.

@@ -27,7 +27,7 @@ pub use error::NetError;
 pub use host::probe::{ProbePlan, ProbeResults};
 pub use host::{firewall, teardown};
 pub use kernel::{Changes, FakeKernel, Kernel, KernelError, LinuxKernel, Partition};
-pub use model::{names, nft, ruleset, step, wireguard};
+pub use model::{ipv6, names, nft, ruleset, step, wireguard};
 pub use ports::descriptors;
 pub use reconcile::{Acks, Config, Netd};
 pub use repair::{Limits, Repairs};

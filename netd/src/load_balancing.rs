@@ -63,14 +63,14 @@ use skep_proto::view::{PortView, View};
 
 use crate::dns::Upstream;
 use crate::error::NetError;
-use crate::host::forwarding::{self, EnabledBy};
+use crate::host::forwarding::{self, EnabledBy, IpVersion};
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{Ns, task_ns};
 use crate::nft::Edit;
 use crate::plan::{self, host};
 use crate::ports::publish::{NodePort, add_filtered, add_local};
 use crate::reconcile::{AttachedTask, Inner, Netd};
-use crate::rules::{self, BalanceKey, NodeRules, ProgrammedTable};
+use crate::rules::{self, BalanceKey, Ipv6Rules, NodeRules, ProgrammedTable};
 use crate::step::{NamespaceSnapshot, Step};
 use backends::{BackendChange, Backends, SharedBackends};
 
@@ -243,6 +243,8 @@ impl<K: Kernel> Netd<K> {
             && inner.node.as_ref().is_none_or(|(had, _)| *had != rules)
         {
             self.note_forwarding(inner).await?;
+            let seen = self.kernel.look(&Ns::Host).await?;
+            self.follow_ipv6(inner, &seen).await?;
             rules = inner.node_rules(view);
         }
         let had = inner
@@ -278,8 +280,10 @@ impl<K: Kernel> Netd<K> {
             let mut steps = host::neighbour_limits();
             steps.push(plan::half_closed_timeout());
             steps.extend(host::settings(&rules));
-            steps.extend(self.route_steps(inner, &rules, &self.kernel.look(&Ns::Host).await?));
+            let seen = self.kernel.look(&Ns::Host).await?;
+            steps.extend(self.route_steps(inner, &rules, &seen));
             self.kernel.run(&Ns::Host, steps).await?;
+            self.route_ipv6(inner, &rules, &seen).await?;
         }
         inner.node = Some((rules, (programmed, next)));
         Ok(())
@@ -296,7 +300,7 @@ impl<K: Kernel> Netd<K> {
             (true, None) => EnabledBy::Others,
             (false, _) => EnabledBy::Skep,
         };
-        inner.forwarding = Some(forwarding::store(&self.config, origin));
+        inner.forwarding = Some(forwarding::store(&self.config, IpVersion::V4, origin));
         Ok(())
     }
 
@@ -330,7 +334,7 @@ impl Inner {
         let plain = self.networks.values().find(|goal| !goal.is_encrypted());
         let is_used = routes || !self.networks.is_empty();
         let restricted = self.forwarding == Some(EnabledBy::Skep);
-        NodeRules {
+        let mut rules = NodeRules {
             way_out: self.egress_pool,
             ingress,
             tunnels: plain.map_or(if is_used { view.data_path_port } else { 0 }, |goal| {
@@ -339,6 +343,9 @@ impl Inner {
             ipv6_underlay: self.address.is_some_and(|address| address.is_ipv6()),
             restricted_forwarding: restricted.then(|| self.underlay.bridges.clone()),
             has_firewall: routes && self.has_firewall,
-        }
+            ipv6: Ipv6Rules::default(),
+        };
+        rules.ipv6 = self.ipv6_rules(&rules);
+        rules
     }
 }

@@ -3,6 +3,7 @@
 //! Pure: takes a view and a snapshot of the namespace, and returns steps; none if they already match.
 
 pub mod host;
+pub mod ipv6;
 mod underlay;
 mod veth;
 pub mod wireguard;

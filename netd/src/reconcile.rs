@@ -21,7 +21,8 @@ use crate::container::task_rules::TaskRules;
 use crate::container::usage::Usage;
 use crate::dns::{Directory, Forwarder, Handover, Resolver};
 use crate::error::NetError;
-use crate::host::forwarding::{self, EnabledBy};
+use crate::host::forwarding::{self, EnabledBy, IpVersion};
+use crate::host::ipv6::Ipv6State;
 use crate::host::probe::Probe;
 use crate::kernel::{Kernel, KernelError};
 use crate::load_balancing::backend_subset::Samples;
@@ -178,6 +179,7 @@ pub(crate) struct Inner {
     pub(crate) peers: Vec<IpAddr>,
     /// Who enabled IP forwarding; `None` until the node needs it.
     pub(crate) forwarding: Option<EnabledBy>,
+    pub(crate) ipv6: Ipv6State,
     /// Whether another program filters incoming packets.
     pub(crate) has_firewall: bool,
     pub(crate) checks: Checks,
@@ -213,7 +215,7 @@ async fn adopt_forwarding<K: Kernel>(
     config: &Config,
     seen: &NamespaceSnapshot,
 ) -> Result<Option<EnabledBy>, NetError> {
-    let recorded = forwarding::load(config);
+    let recorded = forwarding::load(config, IpVersion::V4);
     let has_link = |name: &&str| seen.links.contains_key(*name);
     if recorded.is_some() || ![EGRESS_BRIDGE, GATEWAY].iter().any(has_link) {
         return Ok(recorded);
@@ -225,7 +227,7 @@ async fn adopt_forwarding<K: Kernel>(
         true => EnabledBy::Others,
         false => EnabledBy::Skep,
     };
-    Ok(Some(forwarding::store(config, origin)))
+    Ok(Some(forwarding::store(config, IpVersion::V4, origin)))
 }
 
 impl<K: Kernel> Netd<K> {
@@ -240,6 +242,7 @@ impl<K: Kernel> Netd<K> {
         let mut inner = Inner {
             egress_pool: host::current_egress_pool(&seen),
             underlay: Underlay::of(&seen),
+            ipv6: Ipv6State::adopt(&config, &seen),
             encryption: Encryption::adopt(&config, &pinned),
             pinned: pinned
                 .iter()
@@ -510,7 +513,7 @@ impl<K: Kernel> Netd<K> {
                     .run(&ns, vec![Step::Rules(rules::switch(network, own.number))])
                     .await
                     .map_err(failed)?,
-                Some(before) if before.mtu != goal.mtu => inner.expect_new_mtu(),
+                Some(before) if before.mtu != goal.mtu => inner.expect_new_interfaces(),
                 Some(_) => {}
             }
             inner.networks.insert(network.id, goal);

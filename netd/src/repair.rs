@@ -138,14 +138,16 @@ impl Checks {
 
 impl Inner {
     pub(crate) fn set_underlay(&mut self, underlay: Underlay) {
-        if underlay.egress_mtu() != self.underlay.egress_mtu() {
-            self.expect_new_mtu();
+        if underlay.egress_mtu() != self.underlay.egress_mtu()
+            || underlay.has_ipv6() != self.underlay.has_ipv6()
+        {
+            self.expect_new_interfaces();
         }
         self.underlay = underlay;
     }
 
-    /// Schedules the interfaces of all tasks, which the next passes give their new MTU.
-    pub(crate) fn expect_new_mtu(&mut self) {
+    /// Schedules the interfaces of all tasks, which the next passes give their new MTU or IPv6.
+    pub(crate) fn expect_new_interfaces(&mut self) {
         self.checks
             .expect_changes(self.tasks.keys().map(|task| task_ns(&task.to_string())));
     }

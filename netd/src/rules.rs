@@ -8,6 +8,7 @@ pub(crate) mod expressions;
 pub(crate) mod gateway;
 mod guard;
 mod ingress;
+mod ipv6;
 mod node;
 mod partition;
 mod routing;
@@ -24,6 +25,8 @@ use expressions::{base, chain, equal, field, load, protocol, recreate, rule};
 pub(crate) use guard::held_tunnel_filter;
 pub(crate) use ingress::to_host_name;
 use ingress::{frames, ingress_switch, return_path};
+pub(crate) use ipv6::probe as ipv6_probe;
+pub use ipv6::{Ipv6Rules, OtherForwarding};
 pub use node::{NodeRules, node};
 pub use partition::partition;
 pub(crate) use switch::closed_switch;
@@ -37,7 +40,7 @@ pub const IP: Table = Table {
     family: Family::Ip,
     name: TABLE,
 };
-/// The table that filters tunnel packets on a node with an IPv6 underlay.
+/// The node's table for IPv6 egress, and for the tunnel packets of an IPv6 underlay.
 const IP6: Table = Table {
     family: Family::Ip6,
     name: TABLE,
@@ -68,7 +71,7 @@ const UDP: u8 = 17;
 #[must_use]
 pub fn switch(network: &NetworkView, node: u16) -> Vec<Edit> {
     let mut edits = match network.ingress {
-        true => ingress_switch(),
+        true => ingress_switch(node),
         false => overlay_switch(),
     };
     edits.extend(unicast_arp());

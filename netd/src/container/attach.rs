@@ -255,6 +255,7 @@ impl<K: Kernel> Netd<K> {
         self.open_ports(&inner, &current, ports).await?;
         self.announce(&mut inner, &current, is_in_node_rules)
             .await?;
+        self.grant_ipv6(&mut inner, task).await?;
         Ok(record)
     }
 
@@ -387,6 +388,7 @@ impl<K: Kernel> Netd<K> {
         };
         record.way_out = record.way_out.or_else(free);
         record.egress_gateway = Some(host::gateway_of(pool).addr());
+        record.awaits_ipv6 = true;
         let wire = Wire::egress(task, record, pool, inner.underlay.egress_mtu());
         let added = self.add_interface(&wire.ok_or(NetError::NoRange)?).await;
         added.map_err(|source| NetError::WayOut { task, source })

@@ -79,6 +79,10 @@ impl<K: Kernel> Netd<K> {
         task: TaskId,
         record: &Record,
     ) -> Result<(), KernelError> {
+        if let Some(egress) = inner.ipv6_egress(record) {
+            let entry = Step::DropIpv6Neighbour(egress.neighbour());
+            self.run_while_there(&Ns::Host, vec![entry]).await?;
+        }
         if let Some(address) = record.way_out {
             let port = record.egress_port(task);
             let steps = vec![

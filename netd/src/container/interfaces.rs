@@ -283,6 +283,7 @@ impl<K: Kernel> Netd<K> {
             .open(&publish::wanted(&current.view, &inner.tasks))
             .await;
         self.program_node(inner, &current.view).await?;
+        self.grant_ipv6(inner, task).await?;
         self.reselect_backends(inner).await;
         self.remove_unused(inner, &current.view, &mut Acks::default())
             .await;

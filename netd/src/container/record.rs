@@ -56,6 +56,10 @@ pub(crate) struct Record {
     /// The MAC that a user chose for its egress interface.
     #[serde(default)]
     pub(crate) egress_mac: Option<[u8; 6]>,
+    /// Whether its egress interface is still to get IPv6. It is not if an older release attached the container, which may
+    /// have set up a VPN or a firewall for IPv4 only.
+    #[serde(default)]
+    pub(crate) awaits_ipv6: bool,
     /// Whether its DNS queries may be forwarded to external resolvers.
     pub(crate) outside: bool,
     pub(crate) ports: Vec<PortRecord>,
@@ -146,6 +150,7 @@ impl Record {
             egress_device: None,
             default_bridge: false,
             egress_mac: None,
+            awaits_ipv6: true,
             outside,
             ports,
             servers: Vec::new(),

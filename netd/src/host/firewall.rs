@@ -75,8 +75,18 @@ pub struct Rules {
     pub with_sets: Vec<String>,
 }
 
-/// Reads the chains and rules of this network namespace from the kernel, noting which mention one of `ports`.
+/// Reads the chains and rules for IPv4 of this network namespace from the kernel, noting which mention one of `ports`.
 pub fn read(ports: &[u16]) -> io::Result<Rules> {
+    read_family(NetfilterProtoFamily::IPv4, ports)
+}
+
+/// Like [`read`], for IPv6.
+pub fn read_ipv6() -> io::Result<Rules> {
+    read_family(NetfilterProtoFamily::IPv6, &[])
+}
+
+/// Reads the tables of the family `wanted`, and those of the family `inet`.
+fn read_family(wanted: NetfilterProtoFamily, ports: &[u16]) -> io::Result<Rules> {
     let mut rules = Rules::default();
     let chains = NfTablesMessage::GetChain(ChainMessage {
         attributes: Vec::new(),
@@ -85,14 +95,13 @@ pub fn read(ports: &[u16]) -> io::Result<Rules> {
         let NfTablesMessage::NewChain(chain) = message else {
             continue;
         };
-        note_chain(family, chain, &mut rules);
+        note_chain(family_name(family, wanted), chain, &mut rules);
     }
     // Whether the last rule of each chain drops everything, in which case the policy is irrelevant.
     let mut shut = BTreeMap::new();
-    for (family, rule) in firewall_rules(&rules)? {
+    for (family, rule) in firewall_rules(&rules, wanted)? {
         note_rule(&rule, ports, &mut rules);
-        if let (Some(family), Some((table, chain))) = (family_name(family), table_and_chain(&rule))
-        {
+        if let Some((table, chain)) = table_and_chain(&rule) {
             shut.insert((family, table, chain), drops_all(&rule));
         }
     }
@@ -104,18 +113,20 @@ pub fn read(ports: &[u16]) -> io::Result<Rules> {
 }
 
 /// Returns the rules of the tables that filter forwarded or incoming packets. skep's own table may be large.
-fn firewall_rules(rules: &Rules) -> io::Result<Vec<(NetfilterProtoFamily, RuleMessage)>> {
+fn firewall_rules(
+    rules: &Rules,
+    wanted: NetfilterProtoFamily,
+) -> io::Result<Vec<(&'static str, RuleMessage)>> {
     let chains = rules.chains.iter().chain(&rules.incoming);
     let tables: BTreeSet<&String> = chains.map(|it| &it.table).collect();
     let mut found = Vec::new();
     for table in tables {
         let attributes = vec![RuleAttribute::Table(table.clone())];
         for (family, message) in dump(NfTablesMessage::GetRule(RuleMessage { attributes }))? {
-            match message {
-                NfTablesMessage::NewRule(rule) if family_name(family).is_some() => {
-                    found.push((family, rule))
-                }
-                _ => {}
+            if let NfTablesMessage::NewRule(rule) = message
+                && let Some(family) = family_name(family, wanted)
+            {
+                found.push((family, rule));
             }
         }
     }
@@ -125,7 +136,7 @@ fn firewall_rules(rules: &Rules) -> io::Result<Vec<(NetfilterProtoFamily, RuleMe
 /// Returns whether a firewall accepts all ports from some addresses or on some interface, which may include the other
 /// nodes.
 pub fn accepts_whole_hosts(rules: &Rules) -> io::Result<bool> {
-    let all = firewall_rules(rules)?;
+    let all = firewall_rules(rules, NetfilterProtoFamily::IPv4)?;
     Ok(all.iter().any(|(_, rule)| accepts_by_source(rule)))
 }
 
@@ -168,16 +179,17 @@ fn accepts_by_source(rule: &RuleMessage) -> bool {
     selects && accepts
 }
 
-/// Returns the nft name of `family`, if it sees IPv4, which containers and nodes use.
-fn family_name(family: NetfilterProtoFamily) -> Option<&'static str> {
+/// Returns the nft name of `family`, if it sees the packets of the family `wanted`.
+fn family_name(family: NetfilterProtoFamily, wanted: NetfilterProtoFamily) -> Option<&'static str> {
     match family {
-        NetfilterProtoFamily::IPv4 => Some("ip"),
+        NetfilterProtoFamily::IPv4 if family == wanted => Some("ip"),
+        NetfilterProtoFamily::IPv6 if family == wanted => Some("ip6"),
         NetfilterProtoFamily::Inet => Some("inet"),
         _ => None,
     }
 }
 
-fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rules) {
+fn note_chain(family: Option<&'static str>, chain: ChainMessage, rules: &mut Rules) {
     let (mut table, mut name, mut drops) = (String::new(), String::new(), false);
     let (mut forward, mut incoming) = (false, false);
     for attribute in chain.attributes {
@@ -193,12 +205,12 @@ fn note_chain(family: NetfilterProtoFamily, chain: ChainMessage, rules: &mut Rul
             _ => {}
         }
     }
+    let Some(family) = family else { return };
     rules.names.push((table.clone(), name.clone()));
     // skep's own rules are no firewall of another program.
-    let Some(family) = family_name(family).filter(|_| table != TABLE && table != FILTER_TABLE)
-    else {
+    if table == TABLE || table == FILTER_TABLE {
         return;
-    };
+    }
     let chain = Chain {
         family,
         table,

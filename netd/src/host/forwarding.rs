@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 use crate::reconcile::Config;
 
-const FILE: &str = "forwarding";
 const BY_SKEP: &str = "skep";
 const BY_OTHERS: &str = "others";
 
@@ -19,12 +18,35 @@ pub(crate) enum EnabledBy {
     Others,
 }
 
+/// The IP version whose forwarding is meant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum IpVersion {
+    V4,
+    V6,
+}
+
+impl IpVersion {
+    fn record(self, config: &Config) -> PathBuf {
+        config.records.join(match self {
+            Self::V4 => "forwarding",
+            Self::V6 => "forwarding-ipv6",
+        })
+    }
+
+    fn sysctls(self) -> &'static [&'static str] {
+        match self {
+            Self::V4 => &["net.ipv4.ip_forward", "net.ipv4.conf.all.forwarding"],
+            Self::V6 => &["net.ipv6.conf.all.forwarding"],
+        }
+    }
+}
+
 /// Returns the recorded origin. Forwarding that the node's sysctl files enable is the administrator's.
-pub(crate) fn load(config: &Config) -> Option<EnabledBy> {
-    if is_configured(&config.sysctl_files) {
+pub(crate) fn load(config: &Config, version: IpVersion) -> Option<EnabledBy> {
+    if is_configured(&config.sysctl_files, version) {
         return Some(EnabledBy::Others);
     }
-    match fs::read_to_string(config.records.join(FILE)).ok()?.as_str() {
+    match fs::read_to_string(version.record(config)).ok()?.as_str() {
         BY_SKEP => Some(EnabledBy::Skep),
         BY_OTHERS => Some(EnabledBy::Others),
         _ => None,
@@ -32,21 +54,22 @@ pub(crate) fn load(config: &Config) -> Option<EnabledBy> {
 }
 
 /// Records the origin, and returns the one that applies.
-pub(crate) fn store(config: &Config, origin: EnabledBy) -> EnabledBy {
+pub(crate) fn store(config: &Config, version: IpVersion, origin: EnabledBy) -> EnabledBy {
     let text = match origin {
         EnabledBy::Skep => BY_SKEP,
         EnabledBy::Others => BY_OTHERS,
     };
-    if let Err(error) = fs::write(config.records.join(FILE), text) {
+    if let Err(error) = fs::write(version.record(config), text) {
         tracing::warn!(%error, "cannot record who enabled IP forwarding");
     }
-    load(config).unwrap_or(origin)
+    load(config, version).unwrap_or(origin)
 }
 
 /// Returns whether one of these sysctl files, or a `.conf` file in one of these directories, enables forwarding.
-fn is_configured(paths: &[PathBuf]) -> bool {
+fn is_configured(paths: &[PathBuf], version: IpVersion) -> bool {
     let enables = |path: &Path| {
-        fs::read_to_string(path).is_ok_and(|text| text.lines().any(enables_forwarding))
+        fs::read_to_string(path)
+            .is_ok_and(|text| text.lines().any(|line| enables_forwarding(line, version)))
     };
     paths.iter().any(|path| {
         let mut files = fs::read_dir(path)
@@ -59,13 +82,10 @@ fn is_configured(paths: &[PathBuf]) -> bool {
     })
 }
 
-fn enables_forwarding(line: &str) -> bool {
+fn enables_forwarding(line: &str, version: IpVersion) -> bool {
     line.split_once('=').is_some_and(|(key, value)| {
         let key = key.trim().trim_start_matches('-').replace('/', ".");
-        matches!(
-            key.as_str(),
-            "net.ipv4.ip_forward" | "net.ipv4.conf.all.forwarding"
-        ) && value.trim() == "1"
+        version.sysctls().contains(&key.as_str()) && value.trim() == "1"
     })
 }
 
@@ -80,9 +100,10 @@ mod tests {
             (" -net/ipv4/conf/all/forwarding = 1 ", true),
             ("#net.ipv4.ip_forward=1", false),
             ("net.ipv4.ip_forward = 0", false),
+            ("net.ipv6.conf.all.forwarding = 1", false),
             ("net.ipv4.ip_forward_use_pmtu = 1", false),
         ] {
-            assert_eq!(enables_forwarding(line), enables, "{line}");
+            assert_eq!(enables_forwarding(line, IpVersion::V4), enables, "{line}");
         }
     }
 }

@@ -1,10 +1,10 @@
 //! Removes all that netd has created on a machine, when skep is uninstalled.
 
-use crate::host::forwarding::{self, EnabledBy};
+use crate::host::forwarding::{self, EnabledBy, IpVersion};
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{ADMISSION_OUT, EGRESS_BRIDGE, GATEWAY, Ns, SHARED_PORT, TABLE};
 use crate::nft::{Edit, Table};
-use crate::plan::host::FORWARDING;
+use crate::plan::{host, ipv6, set};
 use crate::reconcile::Config;
 use crate::step::{LinkKind, Step};
 
@@ -23,11 +23,13 @@ pub async fn remove_all(kernel: &impl Kernel, config: &Config) -> Result<(), Ker
     let mut links = seen.links.iter();
     let is_shared = rules.foreign_forwarding
         || links.any(|(name, link)| link.kind == LinkKind::Bridge && name != EGRESS_BRIDGE);
-    if forwarding::load(config) == Some(EnabledBy::Skep) && !is_shared {
-        steps.push(Step::Sysctl {
-            key: FORWARDING.to_owned(),
-            value: "0",
-        });
+    for (version, key) in [
+        (IpVersion::V4, host::FORWARDING),
+        (IpVersion::V6, ipv6::FORWARDING),
+    ] {
+        if forwarding::load(config, version) == Some(EnabledBy::Skep) && !is_shared {
+            steps.push(set(key, "0"));
+        }
     }
     let tables = rules.tables.keys().map(|&family| Table {
         family,

@@ -76,7 +76,7 @@ pub(super) fn scan(
             _ => others.push(one),
         }
     }
-    for attributes in dump_open(socket)? {
+    for attributes in dump_open(socket, NetfilterProtoFamily::IPv4)? {
         let of_port = destination_port(&attributes).and_then(|port| by_port.get(&port));
         let mut candidates = others.iter().chain(of_port.into_iter().flatten());
         let named = candidates.any(|one| matches(one, &attributes));
@@ -89,12 +89,30 @@ pub(super) fn scan(
         }
 
         let connection = established(&attributes);
-        if delete(socket, attributes)? {
+        if delete(socket, NetfilterProtoFamily::IPv4, attributes)? {
             gone.count = gone.count.saturating_add(1);
             gone.abandoned.extend(connection);
         }
     }
+    gone.count = gone.count.saturating_add(forget_ipv6(socket, which)?);
     Ok((gone, remaining))
+}
+
+/// Deletes the matching IPv6 connections, and returns their number.
+fn forget_ipv6(socket: &Socket, which: &[ConntrackFilter]) -> io::Result<usize> {
+    let is_ipv6 = |filter: &&ConntrackFilter| matches!(filter, ConntrackFilter::Unmasqueraded { range } if range.addr().is_ipv6());
+    let filters: Vec<_> = which.iter().filter(is_ipv6).collect();
+    if filters.is_empty() {
+        return Ok(0);
+    }
+
+    let mut count = 0;
+    for attributes in dump_open(socket, NetfilterProtoFamily::IPv6)? {
+        if filters.iter().any(|filter| matches(filter, &attributes)) {
+            count += usize::from(delete(socket, NetfilterProtoFamily::IPv6, attributes)?);
+        }
+    }
+    Ok(count)
 }
 
 /// Returns the addresses of an established TCP connection. Only the filters for backends that are gone match one.
@@ -143,8 +161,11 @@ pub(super) fn is_empty(socket: &Socket) -> io::Result<bool> {
 
 /// Dumps the connections that are not closed. Nearly all on a busy port are closed, and the node acknowledges a new
 /// backend only after this.
-fn dump_open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
-    let mut request = message(ConntrackMessage::Get(Vec::new()));
+fn dump_open(
+    socket: &Socket,
+    family: NetfilterProtoFamily,
+) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
+    let mut request = message(family, ConntrackMessage::Get(Vec::new()));
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     send(socket, &mut [request])?;
     let mut all = Vec::new();
@@ -161,7 +182,11 @@ fn dump_open(socket: &Socket) -> io::Result<Vec<Vec<ConntrackAttribute>>> {
     Ok(all)
 }
 
-fn delete(socket: &Socket, attributes: Vec<ConntrackAttribute>) -> io::Result<bool> {
+fn delete(
+    socket: &Socket,
+    family: NetfilterProtoFamily,
+    attributes: Vec<ConntrackAttribute>,
+) -> io::Result<bool> {
     let which = attributes
         .into_iter()
         .filter(|attribute| match attribute {
@@ -170,7 +195,7 @@ fn delete(socket: &Socket, attributes: Vec<ConntrackAttribute>) -> io::Result<bo
             _ => false,
         })
         .collect();
-    let mut request = message(ConntrackMessage::Delete(which));
+    let mut request = message(family, ConntrackMessage::Delete(which));
     request.header.flags = NLM_F_REQUEST | NLM_F_ACK;
     send(socket, &mut [request])?;
     for response in receive(socket)? {
@@ -220,9 +245,9 @@ fn matches(which: &ConntrackFilter, attributes: &[ConntrackAttribute]) -> bool {
             to != from && is_datagram_to(sent, *port) && back.iter().any(from_target)
         }
         ConntrackFilter::Unmasqueraded { range } => {
-            let source = address(sent, Side::Source).filter(|source| range.contains(source));
+            let source = any_address(sent, Side::Source).filter(|source| range.contains(source));
             source.is_some()
-                && source == address(back, Side::Destination)
+                && source == any_address(back, Side::Destination)
                 && !is_answered(attributes)
         }
         ConntrackFilter::Unanswered { backends } => {
@@ -295,21 +320,31 @@ enum Side {
 }
 
 fn address(tuple: &[Tuple], side: Side) -> Option<Ipv4Addr> {
+    match any_address(tuple, side)? {
+        IpAddr::V4(address) => Some(address),
+        IpAddr::V6(_) => None,
+    }
+}
+
+fn any_address(tuple: &[Tuple], side: Side) -> Option<IpAddr> {
     tuple.iter().find_map(|part| {
         let Tuple::Ip(addresses) = part else {
             return None;
         };
         addresses.iter().find_map(|address| match (address, side) {
-            (IPTuple::SourceAddress(IpAddr::V4(found)), Side::Source)
-            | (IPTuple::DestinationAddress(IpAddr::V4(found)), Side::Destination) => Some(*found),
+            (IPTuple::SourceAddress(found), Side::Source)
+            | (IPTuple::DestinationAddress(found), Side::Destination) => Some(*found),
             _ => None,
         })
     })
 }
 
-fn message(inner: ConntrackMessage) -> NetlinkMessage<NetfilterMessage> {
+fn message(
+    family: NetfilterProtoFamily,
+    inner: ConntrackMessage,
+) -> NetlinkMessage<NetfilterMessage> {
     NetlinkMessage::from(NetfilterMessage::new(
-        NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),
+        NetfilterHeader::new(family, 0, 0),
         inner,
     ))
 }
@@ -322,10 +357,13 @@ mod tests {
     fn a_closed_connection_is_recognised_in_a_raw_message() {
         let is_closed = |state: Option<u8>| {
             let tcp = state.map(|it| ProtoInfo::TCP(vec![ProtoInfoTCP::State(it)]));
-            let mut shown = message(ConntrackMessage::New(vec![
-                ConntrackAttribute::CtaTupleOrig(vec![Tuple::Ip(Vec::new())]),
-                ConntrackAttribute::CtaProtoInfo(tcp.into_iter().collect()),
-            ]));
+            let mut shown = message(
+                NetfilterProtoFamily::IPv4,
+                ConntrackMessage::New(vec![
+                    ConntrackAttribute::CtaTupleOrig(vec![Tuple::Ip(Vec::new())]),
+                    ConntrackAttribute::CtaProtoInfo(tcp.into_iter().collect()),
+                ]),
+            );
             shown.finalize();
             let mut bytes = vec![0; shown.buffer_len()];
             shown.serialize(&mut bytes);

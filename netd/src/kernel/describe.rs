@@ -50,6 +50,14 @@ pub(crate) fn describe(step: &Step) -> String {
         Step::DropNeighbour(entry) => {
             format!("delete neighbour entry {} on {}", entry.address, entry.dev)
         }
+        Step::AddIpv6Address { dev, address } => format!("assign the address {address} to {dev}"),
+        Step::PutIpv6Route(route) => format!("add a route to {} on {}", route.to, route.dev),
+        Step::PutIpv6Neighbour(entry) => {
+            format!("add neighbour entry {} on {}", entry.address, entry.dev)
+        }
+        Step::DropIpv6Neighbour(entry) => {
+            format!("delete neighbour entry {} on {}", entry.address, entry.dev)
+        }
         Step::Sysctl { key, value } => format!("set net/{key} to {value}"),
         Step::Raise { key, least } => format!("raise net/{key} to {least}"),
         Step::Rules(_) => "change nftables".to_owned(),

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::OnceCell;
 
 use super::neighbour::EntryChange;
-use super::{blocking, link, neighbour, netns, nft, route, socket, sysctl, wireguard};
+use super::{blocking, ipv6, link, neighbour, netns, nft, route, socket, sysctl, wireguard};
 use crate::step::Step;
 
 /// The netlink sockets of one namespace. They keep it alive, so they are closed when it is removed.
@@ -86,10 +86,24 @@ pub(super) async fn other_step(
             neighbour::drop_forwarding(handle, last.index(handle, &it.dev).await?, it).await
         }
         Step::PutNeighbour(it) => {
-            neighbour::put(handle, last.index(handle, &it.dev).await?, it).await
+            let index = last.index(handle, &it.dev).await?;
+            neighbour::put(handle, index, it.address.into(), it.mac).await
         }
         Step::DropNeighbour(it) => {
-            neighbour::drop(handle, last.index(handle, &it.dev).await?, it).await
+            let index = last.index(handle, &it.dev).await?;
+            neighbour::drop(handle, index, it.address.into(), it.mac).await
+        }
+        Step::AddIpv6Address { dev, address } => {
+            ipv6::add_address(handle, index(dev).await?, *address).await
+        }
+        Step::PutIpv6Route(route) => ipv6::put_route(handle, index(&route.dev).await?, route).await,
+        Step::PutIpv6Neighbour(entry) => {
+            let index = last.index(handle, &entry.dev).await?;
+            neighbour::put(handle, index, entry.address.into(), entry.mac).await
+        }
+        Step::DropIpv6Neighbour(entry) => {
+            let index = last.index(handle, &entry.dev).await?;
+            neighbour::drop(handle, index, entry.address.into(), entry.mac).await
         }
         Step::PutWireguardPeer { .. } | Step::DropWireguardPeer { .. } => {
             netlink.configure_wireguard(step).await

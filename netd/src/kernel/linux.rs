@@ -19,9 +19,10 @@ use super::handle::{LastDevice, NetlinkHandle, other_step};
 use super::tunnel_tap::{self, TunnelTap};
 use super::watch::{self, Watcher};
 use super::{
-    Changes, Contacts, Kernel, KernelError, conntrack, contacted, gro, link, neighbour, netns,
-    nft_dump, packet, path, reply_filter, route, sysctl, wireguard,
+    Changes, Contacts, Kernel, KernelError, conntrack, contacted, gro, ipv6, link, neighbour,
+    netns, nft_dump, packet, path, reply_filter, route, sysctl, wireguard,
 };
+use crate::firewall;
 use crate::names::{Ns, wireguard_ns};
 use crate::ruleset::Ruleset;
 use crate::step::{ConntrackFilter, NamespaceSnapshot, Port, Step};
@@ -317,6 +318,7 @@ impl Kernel for LinuxKernel {
             seen.addresses = route::list_addresses(handle, &names).await?;
             seen.policies = route::list_policies(handle).await?;
             seen.neighbours = neighbour::list(handle, &names).await?;
+            seen.ipv6 = ipv6::list(handle, &names).await?;
             if *ns == wireguard_ns() {
                 let read = move || wireguard::add_devices(seen);
                 return netns::inside(Arc::clone(&netlink.ns), read).await;
@@ -343,6 +345,12 @@ impl Kernel for LinuxKernel {
     async fn rules(&self, ns: &Ns) -> Result<Ruleset, KernelError> {
         let read = self.handle(ns)?.netfilter(nft_dump::read).await;
         read.map_err(|error| KernelError::new(format!("read the nftables rules in {ns}"), error))
+    }
+
+    async fn blocks_ipv6_forwarding(&self) -> Result<bool, KernelError> {
+        let rules = netns::inside(Arc::clone(&self.host), firewall::read_ipv6).await;
+        let rules = rules.map_err(|error| KernelError::new("read the firewall's rules", error))?;
+        Ok(firewall::blocked_forwarding(&rules).is_some())
     }
 
     async fn settings(

@@ -1,4 +1,4 @@
-//! FDB and ARP entries. They are static: the kernel learns none.
+//! FDB and neighbour entries. They are static: the kernel learns none.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -11,6 +11,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use rtnetlink::packet_core::{NLM_F_CREATE, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload};
 
 use super::socket::{Handle, change, dump};
+use crate::ipv6::Ipv6Neighbour;
 use crate::names::Mac;
 use crate::step::{Forwarding, NamespaceSnapshot, Neighbour, Step};
 
@@ -37,6 +38,10 @@ impl EntryChange {
             Step::DropForwarding(entry) => vec![Self::DropForwarding(entry.mac)],
             Step::PutNeighbour(entry) => vec![Self::PutNeighbour(entry.address.into(), entry.mac)],
             Step::DropNeighbour(entry) => vec![Self::DropNeighbour(entry.address.into())],
+            Step::PutIpv6Neighbour(entry) => {
+                vec![Self::PutNeighbour(entry.address.into(), entry.mac)]
+            }
+            Step::DropIpv6Neighbour(entry) => vec![Self::DropNeighbour(entry.address.into())],
             _ => Vec::new(),
         }
     }
@@ -89,24 +94,14 @@ pub(super) async fn drop_forwarding(
     Ok(())
 }
 
-pub(super) async fn put(handle: &Handle, index: u32, entry: &Neighbour) -> io::Result<()> {
-    change(
-        handle,
-        RouteNetlinkMessage::NewNeighbour(neighbour(index, entry)),
-        PUT,
-    )
-    .await
+pub(super) async fn put(handle: &Handle, index: u32, address: IpAddr, mac: Mac) -> io::Result<()> {
+    let message = RouteNetlinkMessage::NewNeighbour(neighbour(index, address, mac));
+    change(handle, message, PUT).await
 }
 
-pub(super) async fn drop(handle: &Handle, index: u32, entry: &Neighbour) -> io::Result<()> {
-    ignore_missing(
-        change(
-            handle,
-            RouteNetlinkMessage::DelNeighbour(neighbour(index, entry)),
-            0,
-        )
-        .await,
-    )
+pub(super) async fn drop(handle: &Handle, index: u32, address: IpAddr, mac: Mac) -> io::Result<()> {
+    let message = RouteNetlinkMessage::DelNeighbour(neighbour(index, address, mac));
+    ignore_missing(change(handle, message, 0).await)
 }
 
 /// Permanent ARP entries.
@@ -115,21 +110,40 @@ pub(super) async fn list(
     names: &BTreeMap<u32, String>,
 ) -> io::Result<BTreeSet<Neighbour>> {
     let all = dump_family(handle, AddressFamily::Inet).await?;
-    Ok(all
-        .into_iter()
-        .filter(|entry| entry.header.state == NeighbourState::Permanent)
-        .filter_map(|entry| {
-            let (mac, destination) = parts(&entry);
-            let Some(IpAddr::V4(address)) = destination else {
-                return None;
-            };
-            Some(Neighbour {
-                dev: names.get(&entry.header.ifindex)?.clone(),
-                address,
-                mac: mac?,
-            })
-        })
-        .collect())
+    let entries = all
+        .iter()
+        .filter_map(|entry| match permanent(entry, names)? {
+            (dev, IpAddr::V4(address), mac) => Some(Neighbour { dev, address, mac }),
+            (_, IpAddr::V6(_), _) => None,
+        });
+    Ok(entries.collect())
+}
+
+/// Permanent IPv6 neighbour entries.
+pub(super) async fn list_ipv6(
+    handle: &Handle,
+    names: &BTreeMap<u32, String>,
+) -> io::Result<BTreeSet<Ipv6Neighbour>> {
+    let all = dump_family(handle, AddressFamily::Inet6).await?;
+    let entries = all
+        .iter()
+        .filter_map(|entry| match permanent(entry, names)? {
+            (dev, IpAddr::V6(address), mac) => Some(Ipv6Neighbour { dev, address, mac }),
+            (_, IpAddr::V4(_), _) => None,
+        });
+    Ok(entries.collect())
+}
+
+/// Returns the device, the address and the MAC of a permanent entry.
+fn permanent(
+    entry: &NeighbourMessage,
+    names: &BTreeMap<u32, String>,
+) -> Option<(String, IpAddr, Mac)> {
+    if entry.header.state != NeighbourState::Permanent {
+        return None;
+    }
+    let (mac, address) = parts(entry);
+    Some((names.get(&entry.header.ifindex)?.clone(), address?, mac?))
 }
 
 /// Returns the addresses of all ARP entries, in any state.
@@ -228,17 +242,18 @@ fn forwarding(index: u32, entry: &Forwarding) -> NeighbourMessage {
     message
 }
 
-fn neighbour(index: u32, entry: &Neighbour) -> NeighbourMessage {
+fn neighbour(index: u32, address: IpAddr, mac: Mac) -> NeighbourMessage {
     let mut message = NeighbourMessage::default();
-    message.header.family = AddressFamily::Inet;
+    message.header.family = match address {
+        IpAddr::V4(_) => AddressFamily::Inet,
+        IpAddr::V6(_) => AddressFamily::Inet6,
+    };
     message.header.ifindex = index;
     message.header.state = NeighbourState::Permanent;
-    message.attributes.push(NeighbourAttribute::Destination(
-        IpAddr::V4(entry.address).into(),
-    ));
-    message
-        .attributes
-        .push(NeighbourAttribute::LinkLayerAddress(entry.mac.0.to_vec()));
+    message.attributes = vec![
+        NeighbourAttribute::Destination(address.into()),
+        NeighbourAttribute::LinkLayerAddress(mac.0.to_vec()),
+    ];
     message
 }
 

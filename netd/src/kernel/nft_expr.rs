@@ -10,6 +10,7 @@ const VERDICT: u32 = 0;
 const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 const CT_ORIGINAL: u8 = 0;
+const REJECT_WITH_RESET: u32 = 1;
 
 /// Returns a numeric attribute.
 pub(super) fn number(kind: u16, value: u32) -> DefaultNla {
@@ -60,6 +61,10 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
                 vec![number(1, register(*to)), number(2, 3), number(3, flags)],
             )
         }
+        Expr::RouteDevice { to } => (
+            "fib",
+            vec![number(1, register(*to)), number(2, 1), number(3, 2)],
+        ),
         other => encode_action(other),
     };
     Expressions::Other {
@@ -118,6 +123,7 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
         Expr::StoreIpv4 { offset, from } => ("payload", store_ipv4(*offset, *from)),
         Expr::Duplicate { via } => ("dup", vec![number(1, register(*via))]),
         Expr::Masquerade => ("masq", Vec::new()),
+        Expr::Reset => ("reject", vec![number(1, REJECT_WITH_RESET)]),
         Expr::Immediate { to, bytes } => {
             ("immediate", vec![number(1, register(*to)), value(2, bytes)])
         }

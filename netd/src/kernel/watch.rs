@@ -19,8 +19,8 @@ use tokio::io::unix::AsyncFd;
 use super::neighbour::EntryChange;
 use super::socket::{Handle, OWN_PORT, change, get};
 
-/// RTNLGRP_LINK, _NEIGH, _TC, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE and _IPV4_NETCONF.
-const ROUTE_GROUPS: [u32; 7] = [1, 3, 4, 5, 7, 8, 24];
+/// RTNLGRP_LINK, _NEIGH, _TC, _IPV4_IFADDR, _IPV4_ROUTE, _IPV4_RULE, _IPV6_ROUTE, _IPV4_NETCONF and _IPV6_NETCONF.
+const ROUTE_GROUPS: [u32; 9] = [1, 3, 4, 5, 7, 8, 11, 24, 25];
 /// NFNLGRP_NFTABLES.
 const NFTABLES_GROUP: u32 = 7;
 /// Where a message has its type and its sender, and one about a neighbour its state.

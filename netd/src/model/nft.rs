@@ -227,6 +227,10 @@ pub enum Expr {
         of: Side,
         to: Reg,
     },
+    /// Loads the index of the device through which the destination is routed; zero if it is local or has no route.
+    RouteDevice {
+        to: Reg,
+    },
     Mask {
         reg: Reg,
         mask: Vec<u8>,
@@ -279,6 +283,8 @@ pub enum Expr {
     },
     /// Rewrites the source to the address of the outgoing interface.
     Masquerade,
+    /// Drops a TCP packet, and responds with a reset.
+    Reset,
     /// Loads a constant into a register.
     Immediate {
         to: Reg,

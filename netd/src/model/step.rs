@@ -5,10 +5,11 @@
 #![expect(missing_docs, reason = "the names of the parts say it")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 
+use crate::ipv6::{Ipv6Neighbour, Ipv6Route, Ipv6Snapshot};
 use crate::names::{Mac, Ns, ROUTE_TABLE};
 use crate::nft::Edit;
 use crate::wireguard::{DeviceState, KeyPair, PeerConfig, PublicKey};
@@ -107,6 +108,14 @@ pub enum Step {
     DropForwarding(Forwarding),
     PutNeighbour(Neighbour),
     DropNeighbour(Neighbour),
+    /// Adds a /128.
+    AddIpv6Address {
+        dev: String,
+        address: Ipv6Addr,
+    },
+    PutIpv6Route(Ipv6Route),
+    PutIpv6Neighbour(Ipv6Neighbour),
+    DropIpv6Neighbour(Ipv6Neighbour),
     /// Writes a file below `/proc/sys/net`; one that does not exist is skipped.
     Sysctl {
         key: String,
@@ -279,6 +288,7 @@ pub struct NamespaceSnapshot {
     pub policies: BTreeSet<RoutingPolicy>,
     /// The WireGuard devices by name; only in netd's namespace for them.
     pub wireguard: BTreeMap<String, DeviceState>,
+    pub ipv6: Ipv6Snapshot,
 }
 
 impl NamespaceSnapshot {
@@ -314,6 +324,11 @@ impl NamespaceSnapshot {
             Step::PutTableRoute(route) => self.table_routes.contains(route),
             Step::PutPolicy(policy) => self.policies.contains(policy),
             Step::PutNeighbour(entry) => self.neighbours.contains(entry),
+            Step::AddIpv6Address { dev, address } => {
+                self.ipv6.addresses.contains(&(dev.clone(), *address))
+            }
+            Step::PutIpv6Route(route) => self.ipv6.routes.contains(route),
+            Step::PutIpv6Neighbour(entry) => self.ipv6.neighbours.contains(entry),
             Step::PutForwarding(entry) => {
                 self.bridged.contains(&(entry.dev.clone(), entry.mac))
                     && (entry.remote.is_none() || self.forwarding.contains(entry))
@@ -372,7 +387,7 @@ pub enum ConntrackFilter {
     /// UDP flows to the published `port` that were translated to the port `target`.
     Retargeted { port: u16, target: u16 },
     /// Unanswered connections from this range that were not translated.
-    Unmasqueraded { range: Ipv4Net },
+    Unmasqueraded { range: IpNet },
     /// Unanswered connections and all UDP flows that were translated to one of these backends.
     Unanswered { backends: BTreeSet<Ipv4Addr> },
 }

@@ -339,7 +339,7 @@ impl<K: Kernel> Netd<K> {
         self.keep_keys(state, Vec::new())?;
         *state = Encryption::default();
         // A network that goes on in cleartext has a larger MTU.
-        inner.expect_new_mtu();
+        inner.expect_new_interfaces();
         Ok(())
     }
 }

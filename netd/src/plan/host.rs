@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 use skep_proto::view::{NetworkView, NodeView};
 
-use super::{overlay_port, set};
+use super::{ipv6, overlay_port, set};
 use crate::names::{
     ADMISSION_IN, ADMISSION_OUT, EGRESS_BRIDGE, GATEWAY, GATEWAY_PORT, Mac, Ns, ROUTE_TABLE,
 };
@@ -37,6 +37,8 @@ pub fn egress_bridge_steps(pool: Ipv4Net, mtu: u32, seen: &NamespaceSnapshot) ->
                 mac,
                 mtu,
             },
+            // Until the node has its rules for IPv6.
+            set(&ipv6::key(EGRESS_BRIDGE, "disable_ipv6"), "1"),
             assign,
         ];
     }
@@ -56,15 +58,15 @@ pub fn settings(rules: &NodeRules) -> Vec<Step> {
     let of_device = |(name, _)| {
         [
             set(FORWARDING, "1"),
-            // Otherwise a container could send router advertisements and capture the node's IPv6 traffic
-            // (CVE-2020-13401).
-            set(&format!("ipv6/conf/{name}/disable_ipv6"), "1"),
             // The reverse path check does not see the routes to containers. Loose mode overrides a strict default.
             set(&format!("ipv4/conf/{name}/rp_filter"), "2"),
             set(&format!("ipv4/conf/{name}/send_redirects"), "0"),
         ]
     };
     let mut steps = Vec::from_iter(rules.subnets().flat_map(of_device));
+    for (name, _) in rules.subnets() {
+        steps.extend(ipv6::device_settings(name, rules));
+    }
     if rules.has_firewall {
         steps.extend(admission_settings());
     }

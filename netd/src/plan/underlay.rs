@@ -35,6 +35,8 @@ pub struct Underlay {
     /// The smallest MTU of the devices of default routes.
     uplink_mtu: Option<u32>,
     uplink_address: Option<Ipv4Addr>,
+    /// The smallest MTU of the devices of IPv6 default routes; `None` if the node has no IPv6.
+    ipv6_mtu: Option<u32>,
     /// The smallest MTU of the tunnels' device and of the routes to other nodes, if the kernel knows any.
     pub path_mtu: Option<u32>,
     /// The bridges of other programs that the forwarding rules name.
@@ -67,12 +69,25 @@ impl Underlay {
                 .collect(),
             uplink_mtu: seen.uplinks.iter().filter_map(mtu).min(),
             uplink_address: on_uplinks.next().map(|(_, net)| net.addr()),
+            ipv6_mtu: seen.ipv6.uplinks().filter_map(mtu).min(),
             path_mtu: None,
             bridges: bridges
                 .map(|(name, _)| name.clone())
                 .filter(|name| NodeRules::names_bridge(name))
                 .collect(),
         }
+    }
+
+    /// Returns whether the node has an IPv6 default route, and an address to use it with.
+    #[must_use]
+    pub fn has_ipv6(&self) -> bool {
+        self.ipv6_mtu.is_some()
+    }
+
+    /// Returns whether the node has a default route for IPv6, and none for IPv4.
+    #[must_use]
+    pub fn is_ipv6_only(&self) -> bool {
+        self.has_ipv6() && self.uplink_mtu.is_none()
     }
 
     /// Returns whether a node's address is on none of its interfaces, as behind NAT.
@@ -112,7 +127,8 @@ impl Underlay {
     #[must_use]
     pub fn egress_mtu(&self) -> u32 {
         let (smallest, largest) = EGRESS_MTU_RANGE;
-        self.uplink_mtu.unwrap_or(largest).clamp(smallest, largest)
+        let uplinks = self.uplink_mtu.into_iter().chain(self.ipv6_mtu);
+        uplinks.min().unwrap_or(largest).clamp(smallest, largest)
     }
 }
 

@@ -291,9 +291,11 @@ impl<'a, K: Kernel> Pass<'a, K> {
             return Ok(());
         };
         // While the rules were missing, these were tracked without NAT, and would stay so while the container sends.
-        let stuck = rules
-            .subnets()
-            .map(|(_, range)| ConntrackFilter::Unmasqueraded { range });
+        let ipv4 = rules.subnets().map(|(_, range)| range.into());
+        let ipv6 = rules.ipv6.subnets.iter().map(|(_, range)| (*range).into());
+        let stuck = ipv4
+            .chain(ipv6)
+            .map(|range| ConntrackFilter::Unmasqueraded { range });
         netd.kernel
             .forget(&Ns::Host, stuck.collect())
             .await
@@ -358,6 +360,17 @@ impl<'a, K: Kernel> Pass<'a, K> {
             .changed_settings(&Ns::Host, host::settings(&rules))
             .await?;
         let mut damage: Vec<String> = settings.iter().map(describe).collect();
+        if !rules.ipv6.subnets.is_empty() && !self.netd.forwards_ipv6().await? {
+            damage.push(describe(&plan::set(plan::ipv6::FORWARDING, "1")));
+        }
+        // The kernel refuses a route through a device without IPv6.
+        if damage.is_empty() {
+            let steps = self.inner.ipv6_steps(&rules, &seen);
+            self.correct(&Ns::Host, steps).await?;
+        }
+        if rules.subnets().next().is_some() {
+            self.netd.follow_ipv6(self.inner, &seen).await?;
+        }
         let actual = self.netd.kernel.rules(&Ns::Host).await?;
         self.inner.has_firewall = actual.foreign_input;
         if !actual.has(&Ruleset::of(&whole)) && !self.has_rules(&Ns::Host, &whole).await? {
@@ -412,10 +425,13 @@ impl<'a, K: Kernel> Pass<'a, K> {
         // Any container that joins the namespace of a standalone one may configure it.
         let is_self_managed = task.is_standalone() || self.limits.self_managed.contains(&task);
         let inside = (!is_self_managed).then_some(&inside);
-        let mut recreated = false;
+        let mut recreated = Vec::new();
         for wire in wires {
-            recreated |= self.check_wire(wire, inside).await.map_err(failed)?;
+            if self.check_wire(wire, inside).await.map_err(failed)? {
+                recreated.push(wire.peer.name.as_str());
+            }
         }
+        self.check_ipv6(task, ns, inside, &recreated).await?;
         let Some(attached) = self.inner.tasks.get(&task) else {
             return Ok(());
         };
@@ -428,7 +444,7 @@ impl<'a, K: Kernel> Pass<'a, K> {
         };
         if let Some(attached) = self.inner.tasks.get_mut(&task) {
             // A chain of the return path is bound to its device.
-            if is_damaged || recreated {
+            if is_damaged || !recreated.is_empty() {
                 attached.programmed = None;
             }
             if attached.programmed.is_none() {
@@ -455,6 +471,35 @@ impl<'a, K: Kernel> Pass<'a, K> {
         if is_damaged {
             self.note_rules(ns);
         }
+        Ok(())
+    }
+
+    /// Repairs a container's IPv6 address and route. Without a snapshot, only a recreated interface gets them.
+    async fn check_ipv6(
+        &mut self,
+        task: TaskId,
+        ns: &Ns,
+        inside: Option<&NamespaceSnapshot>,
+        recreated: &[&str],
+    ) -> Result<(), NetError> {
+        let inner = &*self.inner;
+        let record = inner.tasks.get(&task).map(|attached| &attached.record);
+        let record = record.filter(|_| inner.underlay.has_ipv6());
+        if record.is_some_and(|record| record.awaits_ipv6) {
+            return self.netd.grant_ipv6(self.inner, task).await;
+        }
+        let Some(egress) = record.and_then(|record| inner.ipv6_egress(record)) else {
+            return Ok(());
+        };
+
+        let steps = match inside {
+            _ if recreated.contains(&egress.device.as_str()) => egress.inside(),
+            Some(seen) => seen.remaining(egress.inside()),
+            None => return Ok(()),
+        };
+        let done = self.netd.configure_ipv6(task, &egress, steps).await;
+        let done = done.map_err(|source| NetError::Repair { source })?;
+        self.note(ns, ns, &done);
         Ok(())
     }
 

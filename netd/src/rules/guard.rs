@@ -2,6 +2,7 @@
 //!
 //! Pure.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::expressions::{
@@ -59,7 +60,7 @@ impl BalanceTargets {
     }
 }
 
-fn to_tunnel_port(rules: &NodeRules) -> Vec<Expr> {
+pub(super) fn to_tunnel_port(rules: &NodeRules) -> Vec<Expr> {
     [
         protocol(UDP),
         field(Header::Transport, 2, &rules.tunnels.to_be_bytes()),
@@ -67,27 +68,18 @@ fn to_tunnel_port(rules: &NodeRules) -> Vec<Expr> {
     .concat()
 }
 
-fn dropped(tests: &[Vec<Expr>]) -> Vec<Expr> {
+pub(super) fn dropped(tests: &[Vec<Expr>]) -> Vec<Expr> {
     [tests.concat(), vec![Expr::Drop]].concat()
 }
 
 /// Drops tunnel packets that no other node sent. The kernel accepts them from anyone.
 pub(super) fn tunnels(rules: &NodeRules) -> Vec<Edit> {
-    let (mut edits, table, key, source) = match rules.ipv6_underlay {
-        true => (
-            recreate(IP6),
-            IP6,
-            Key::Address6,
-            load(Header::Network, 8, 16, Reg(0)),
-        ),
-        false => (
-            Vec::new(),
-            IP,
-            Key::Address,
-            load(Header::Network, 12, 4, Reg(0)),
-        ),
+    let (table, key, source) = if rules.ipv6_underlay {
+        (IP6, Key::Address6, load(Header::Network, 8, 16, Reg(0)))
+    } else {
+        (IP, Key::Address, load(Header::Network, 12, 4, Reg(0)))
     };
-    edits.extend([
+    let mut edits = Vec::from([
         verdict_map(table, PEERS, key),
         verdict_map(table, NETWORKS, Key::Number),
         chain(
@@ -185,11 +177,21 @@ pub(super) fn forwarding(rules: &NodeRules) -> Vec<Edit> {
         ];
         edits.push(rule(IP, "through", dropped(&direct)));
     }
-    let Some(bridges) = &rules.restricted_forwarding else {
-        return edits;
-    };
+    if let Some(bridges) = &rules.restricted_forwarding {
+        let restriction = only_from(rules.subnets().map(|(name, _)| name), bridges);
+        edits.extend(restriction.map(|tests| rule(IP, "through", tests)));
+    }
+    edits
+}
+
+/// Returns the rules that forward only the connections from these devices and from the bridges of container engines, and
+/// the frames within `bridges`.
+pub(super) fn only_from<'a>(
+    devices: impl Iterator<Item = &'a str>,
+    bridges: &BTreeSet<String>,
+) -> impl Iterator<Item = Vec<Expr>> {
     let mut accepted = vec![reply(), any_of(ct(Ct::Status), DESTINATION_NAT)];
-    accepted.extend(rules.subnets().map(|(name, _)| arrives_on(name)));
+    accepted.extend(devices.map(arrives_on));
     accepted.extend(
         ENGINE_BRIDGES.map(|prefix| meta(Meta::InterfaceIn, Test::Equal, prefix.as_bytes())),
     );
@@ -199,12 +201,10 @@ pub(super) fn forwarding(rules: &NodeRules) -> Vec<Edit> {
             .iter()
             .map(|name| [arrives_on(name), leaves_by(name)].concat()),
     );
-    for mut test in accepted {
+    for test in &mut accepted {
         test.push(Expr::Accept);
-        edits.push(rule(IP, "through", test));
     }
-    edits.push(rule(IP, "through", vec![Expr::Drop]));
-    edits
+    accepted.into_iter().chain([vec![Expr::Drop]])
 }
 
 /// Drops frames between the ports of the egress bridge, unless both containers are on the default bridge or the frames

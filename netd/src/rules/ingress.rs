@@ -7,7 +7,8 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use super::expressions::{
-    arrives_on, base, chain, device, differs, equal, load, meta, protocol, recreate, rule, subnet,
+    arrives_on, base, chain, device, differs, equal, field, load, meta, protocol, recreate, rule,
+    subnet,
 };
 use super::switch::allowed_frames;
 use super::{FRAMES, IP, MANGLE, NAT_DESTINATION, NAT_SOURCE, RAW, SWITCH, TCP};
@@ -144,9 +145,11 @@ pub(super) fn frames(name: &str) -> Vec<Edit> {
     edits
 }
 
-/// Returns the ingress bridge rules, which allow frames between gateways and tasks but not between tasks.
+/// Returns the ingress bridge rules, which allow frames between gateways and tasks but not between tasks. IPv6 goes
+/// only to the gateway of this node, which has the number `node`.
 #[must_use]
-pub fn ingress_switch() -> Vec<Edit> {
+pub fn ingress_switch(node: u16) -> Vec<Edit> {
+    const IPV6: [u8; 2] = [0x86, 0xdd];
     let gateway = Mac::gateway_prefix();
     let mut own = arrives_on(GATEWAY_PORT);
     own.push(Expr::Accept);
@@ -170,5 +173,11 @@ pub fn ingress_switch() -> Vec<Edit> {
     edits.push(rule(SWITCH, "forward", own));
     edits.push(rule(SWITCH, "forward", far));
     edits.extend(to);
+    let ipv6_egress = [
+        field(Header::Link, 0, &Mac::of_gateway(node).0),
+        meta(Meta::Ethertype, Test::Equal, &IPV6),
+        vec![Expr::Accept],
+    ];
+    edits.push(rule(SWITCH, "forward", ipv6_egress.concat()));
     edits
 }

@@ -13,7 +13,10 @@ use super::expressions::{
     address, arrives_on, base, chain, device, differs, load, local, meta, recreate, reply, rule,
     verdict_map,
 };
-use super::{BalanceKey, BalanceTargets, IP, NAT_DESTINATION, admission, guard, routing};
+use super::{
+    BalanceKey, BalanceTargets, IP, IP6, Ipv6Rules, NAT_DESTINATION, admission, guard, ipv6,
+    routing,
+};
 use crate::names::{EGRESS_BRIDGE, GATEWAY};
 use crate::nft::{Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
 
@@ -40,6 +43,7 @@ pub struct NodeRules {
     pub restricted_forwarding: Option<BTreeSet<String>>,
     /// Whether the node has containers, and a firewall that decides about the clients of their ports.
     pub has_firewall: bool,
+    pub ipv6: Ipv6Rules,
 }
 
 impl NodeRules {
@@ -56,6 +60,9 @@ impl NodeRules {
 #[must_use]
 pub fn node(rules: &NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
     let mut edits = recreate(IP);
+    if rules.ipv6_underlay || rules.ipv6.is_used() {
+        edits.extend(recreate(IP6));
+    }
     edits.extend(published_ports(rules.has_firewall));
     edits.extend(routing::marks(rules));
     edits.extend(routing::masquerade(rules));
@@ -63,6 +70,7 @@ pub fn node(rules: &NodeRules, balanced: &BalanceTargets) -> Vec<Edit> {
     edits.extend(guard::forwarding(rules));
     edits.extend(guard::tunnels(rules));
     edits.extend(guard::egress_bridge(rules));
+    edits.extend(ipv6::egress(rules));
     balance(&mut edits, balanced, BalanceKey::Port);
     edits
 }

@@ -12,6 +12,7 @@ mod cut;
 mod fake;
 mod hosts;
 mod ingress;
+mod ipv6;
 mod overlay;
 mod peers;
 mod refused;

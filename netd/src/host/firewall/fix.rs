@@ -38,7 +38,7 @@ fn program(chain: &Chain, rules: &Rules) -> Option<Program> {
         Some(Program::Firewalld)
     } else if !chain.drops || !is_iptables(chain) {
         None
-    } else if has("ufw-user-input") {
+    } else if has("ufw-user-input") || has("ufw6-user-input") {
         Some(Program::Ufw)
     } else {
         has("DOCKER-USER").then_some(Program::Docker)
@@ -61,6 +61,11 @@ pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
         name,
         ..
     } = chain;
+    let (iptables, version, blocked) = if *family == "ip6" {
+        ("ip6tables", "v6", "IPv6 egress of containers")
+    } else {
+        ("iptables", "v4", "container egress and published ports")
+    };
     let (owner, fix) = match program(chain, rules) {
         Some(Program::Firewalld) => {
             let found = "firewalld rejects forwarded traffic that no zone allows, which blocks container egress and \
@@ -73,9 +78,10 @@ pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
         Some(Program::Docker) => (" (Docker)", FIX_COMMAND.to_owned()),
         None if is_iptables(chain) => (
             "",
-            "iptables -I FORWARD -i skep+ -j ACCEPT && iptables -I FORWARD -o skep+ -j ACCEPT \
-             # add both to the rules that are loaded at boot, such as /etc/iptables/rules.v4"
-                .to_owned(),
+            format!(
+                "{iptables} -I FORWARD -i skep+ -j ACCEPT && {iptables} -I FORWARD -o skep+ -j ACCEPT \
+                 # add both to the rules that are loaded at boot, such as /etc/iptables/rules.{version}"
+            ),
         ),
         None => (
             "",
@@ -87,8 +93,7 @@ pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
         ),
     };
     let found = format!(
-        "chain {name} of table {family} {table}{owner} drops forwarded packets, which blocks container egress and \
-         published ports"
+        "chain {name} of table {family} {table}{owner} drops forwarded packets, which blocks {blocked}"
     );
     Some((found, fix))
 }

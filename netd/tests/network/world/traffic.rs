@@ -11,7 +11,10 @@ use skep_netd::{Kernel, LinuxKernel};
 use super::{World, until};
 
 pub async fn serve_in(kernel: &LinuxKernel, ns: &Ns, port: u16, name: &str) {
-    let at = SocketAddr::from((Ipv4Addr::UNSPECIFIED, port));
+    serve_at(kernel, ns, (Ipv4Addr::UNSPECIFIED, port).into(), name).await;
+}
+
+pub async fn serve_at(kernel: &LinuxKernel, ns: &Ns, at: SocketAddr, name: &str) {
     let tcp =
         tokio::net::TcpListener::from_std(kernel.tcp(ns, at).await.unwrap().unwrap()).unwrap();
     let udp = tokio::net::UdpSocket::from_std(kernel.udp(ns, at).await.unwrap().unwrap()).unwrap();
