@@ -9,6 +9,7 @@ mod finding;
 mod firewall;
 pub mod fix;
 mod incoming;
+mod ipv6;
 mod kernel;
 mod machine;
 mod namespace;
@@ -34,6 +35,7 @@ pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> 
     all.extend(cgroups::findings());
     all.extend(network::findings());
     all.extend(firewall_findings(control, data_path));
+    all.extend(ipv6::finding());
     all.extend(machine::ports(data_root, control, data_path));
     all.extend(apparmor::finding());
     all.extend(selinux::finding(Path::new(selinux::ENFORCE)));
@@ -46,9 +48,12 @@ pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> 
 /// Checks the firewall for forwarded and for incoming traffic.
 fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
     let legacy = firewall::has_legacy_filter();
-    let rules = firewall::read(&[control, data_path]);
+    let rules = firewall::read_for_nodes(&[control, data_path]);
     let incoming = incoming::judge(&rules, legacy, control, data_path);
-    vec![firewall::judge(rules, legacy), incoming]
+    vec![
+        firewall::judge(firewall::read_for_containers(), legacy),
+        incoming,
+    ]
 }
 
 #[cfg(test)]

@@ -3,13 +3,37 @@
 use std::io;
 
 pub(super) use skep_netd::firewall::{
-    Chain, FIREWALLD, Rules, accepts_whole_hosts, has_legacy_filter, read,
+    Chain, FIREWALLD, Rules, accepts_whole_hosts, has_legacy_filter, read, read_ipv6,
 };
 use skep_netd::firewall::{FIX_COMMAND, blocked_forwarding};
 
 use super::finding::Finding;
+use super::ipv6::Connectivity;
+use crate::address;
 
 const CHECK: &str = "forwarding";
+
+/// Reads the rules that the packets of other nodes pass: those for IPv6 if the machine has no IPv4 address.
+pub(super) fn read_for_nodes(ports: &[u16]) -> io::Result<Rules> {
+    let candidates = address::candidates().unwrap_or_default();
+    let outward = address::preferred(&candidates);
+    if !outward.is_empty() && outward.iter().all(|each| each.address.is_ipv6()) {
+        read_ipv6(ports)
+    } else {
+        read(ports)
+    }
+}
+
+/// Reads the rules that containers depend on: those for IPv4, and if these block nothing, those for IPv6 on a machine
+/// that has no other egress.
+pub(super) fn read_for_containers() -> io::Result<Rules> {
+    let rules = read(&[])?;
+    if blocked_forwarding(&rules).is_none() && Connectivity::of_machine() == Connectivity::Ipv6Only
+    {
+        return read_ipv6(&[]);
+    }
+    Ok(rules)
+}
 
 /// Evaluates the forward chains. `legacy` is whether legacy iptables has a filter table.
 pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {

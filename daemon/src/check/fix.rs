@@ -10,10 +10,12 @@ use anyhow::{Context, ensure};
 use skep_netd::firewall::{Program, blocked_forwarding, programs};
 
 use super::firewall::{self, Rules};
+use super::ipv6::Connectivity;
 use super::ufw;
 
-const UNIT: &str = "/etc/systemd/system/skep-forwarding.service";
-const UNIT_LINK: &str = "/etc/systemd/system/multi-user.target.wants/skep-forwarding.service";
+const UNREADABLE: &str = "cannot read the nftables rules; run this as root";
+const UNITS: &str = "/etc/systemd/system";
+const UNIT_LINKS: &str = "/etc/systemd/system/multi-user.target.wants/";
 
 /// One change to this machine.
 #[derive(Debug)]
@@ -36,13 +38,28 @@ enum Action {
 /// # Errors
 /// Fails if the rules cannot be read.
 pub fn steps() -> anyhow::Result<Vec<Step>> {
-    let rules = read_rules()?;
+    let rules = firewall::read(&[]).context(UNREADABLE)?;
     let mut actions = Vec::new();
     for program in programs(&rules) {
         match program {
             Program::Ufw => actions.extend(for_ufw(&rules)?),
             Program::Firewalld => actions.extend(for_firewalld()),
-            Program::Docker => actions.extend(for_docker()),
+            Program::Docker => actions.extend(for_docker("iptables", "skep-forwarding.service")),
+        }
+    }
+    if Connectivity::of_machine() != Connectivity::NoIpv6 {
+        let rules = firewall::read_ipv6(&[]).context(UNREADABLE)?;
+        for program in programs(&rules) {
+            match program {
+                Program::Ufw => {
+                    actions.extend(add_to_ufw(ufw::AFTER_RULES_IPV6, ufw::ipv6_block())?)
+                }
+                // Its zones apply to both versions.
+                Program::Firewalld => {}
+                Program::Docker => {
+                    actions.extend(for_docker("ip6tables", "skep-forwarding-ipv6.service"));
+                }
+            }
         }
     }
     Ok(actions.into_iter().map(Step).collect())
@@ -53,22 +70,24 @@ pub fn steps() -> anyhow::Result<Vec<Step>> {
 /// # Errors
 /// Fails with what blocks it, and the commands for a firewall that [`steps`] does not know.
 pub fn verify() -> anyhow::Result<()> {
-    match blocked_forwarding(&read_rules()?) {
+    match blocked_forwarding(&firewall::read_for_containers().context(UNREADABLE)?) {
         Some((found, fix)) => anyhow::bail!("{found}; allow them with: {fix}"),
         None => Ok(()),
     }
 }
 
-fn read_rules() -> anyhow::Result<Rules> {
-    firewall::read(&[]).context("cannot read the nftables rules; run this as root")
+fn read(path: &str) -> anyhow::Result<String> {
+    fs::read_to_string(path).with_context(|| format!("cannot read {path}"))
 }
 
 fn for_ufw(rules: &Rules) -> anyhow::Result<[Action; 2]> {
-    let read = |path| fs::read_to_string(path).with_context(|| format!("cannot read {path}"));
-    let block = ufw::block(&read(ufw::USER_RULES)?, rules);
+    add_to_ufw(ufw::AFTER_RULES, ufw::block(&read(ufw::USER_RULES)?, rules))
+}
+
+fn add_to_ufw(path: &str, block: String) -> anyhow::Result<[Action; 2]> {
     let write = Action::Write {
-        path: ufw::AFTER_RULES.into(),
-        text: ufw::with_block(&read(ufw::AFTER_RULES)?, &block),
+        path: path.into(),
+        text: ufw::with_block(&read(path)?, &block),
         shown: block,
     };
     Ok([write, Action::Run("ufw reload".to_owned())])
@@ -84,10 +103,10 @@ fn for_firewalld() -> [Action; 2] {
 }
 
 /// Docker keeps the rules in `DOCKER-USER`, also if that chain exists before it starts. Nothing stores them.
-fn for_docker() -> Vec<Action> {
+fn for_docker(iptables: &str, unit: &str) -> Vec<Action> {
     let commands = ["-i", "-o"].map(|side| {
         let rule = format!("DOCKER-USER {side} skep+ -j ACCEPT");
-        format!("iptables -w -C {rule} 2>/dev/null || iptables -w -I {rule}")
+        format!("{iptables} -w -C {rule} 2>/dev/null || {iptables} -w -I {rule}")
     });
     let [egress, published] = &commands;
     let text = format!(
@@ -99,7 +118,7 @@ fn for_docker() -> Vec<Action> {
          [Service]\n\
          Type=oneshot\n\
          RemainAfterExit=yes\n\
-         ExecStart=-/bin/sh -c 'iptables -w -N DOCKER-USER'\n\
+         ExecStart=-/bin/sh -c '{iptables} -w -N DOCKER-USER'\n\
          ExecStart=/bin/sh -c '{egress}'\n\
          ExecStart=/bin/sh -c '{published}'\n\n\
          [Install]\n\
@@ -107,14 +126,12 @@ fn for_docker() -> Vec<Action> {
     );
     let mut actions = Vec::from(commands.map(Action::Run));
     actions.push(Action::Write {
-        path: UNIT.into(),
+        path: Path::new(UNITS).join(unit),
         shown: text.clone(),
         text,
     });
-    let wants = Path::new(UNIT_LINK).with_file_name("");
     actions.push(Action::Run(format!(
-        "mkdir -p {} && ln -sf {UNIT} {UNIT_LINK}",
-        wants.display()
+        "mkdir -p {UNIT_LINKS} && ln -sf {UNITS}/{unit} {UNIT_LINKS}{unit}"
     )));
     actions
 }

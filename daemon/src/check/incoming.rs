@@ -6,12 +6,33 @@ use super::finding::Finding;
 use super::firewall::{Chain, FIREWALLD, Rules};
 
 const CHECK: &str = "from other nodes";
-/// The chain in which ufw keeps user rules.
-const UFW: &str = "ufw-user-input";
 
-/// Explains `RANGE` in the suggested commands. They never open a port to all sources: access to the data path port is
-/// access to the overlay networks.
-const RANGE: &str = "(RANGE: addresses of the nodes, such as 10.0.0.0/24)";
+/// The words of the suggested commands that depend on the IP version.
+struct Dialect {
+    /// The chain in which ufw keeps user rules.
+    ufw: &'static str,
+    firewalld: &'static str,
+    iptables: &'static str,
+    nft: &'static str,
+    /// An example of `RANGE`. The commands never open a port to all sources: access to the data path port is access to
+    /// the overlay networks.
+    range: &'static str,
+}
+
+const IPV4: Dialect = Dialect {
+    ufw: "ufw-user-input",
+    firewalld: "ipv4",
+    iptables: "iptables",
+    nft: "ip",
+    range: "10.0.0.0/24",
+};
+const IPV6: Dialect = Dialect {
+    ufw: "ufw6-user-input",
+    firewalld: "ipv6",
+    iptables: "ip6tables",
+    nft: "ip6",
+    range: "2001:db8::/64",
+};
 
 /// A port that other nodes connect to, with its protocol.
 type Port = (&'static str, u16);
@@ -72,29 +93,36 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         let commands: Vec<String> = closed.iter().map(command).collect();
         commands.join(" && ")
     };
+    let Dialect {
+        ufw,
+        firewalld,
+        iptables,
+        nft,
+        range,
+    } = if rules.is_ipv6 { IPV6 } else { IPV4 };
     let has = |chain: &str| rules.names.contains(&(table.clone(), chain.to_owned()));
     let (who, fix) = if table == FIREWALLD {
         let allow = |(kind, port): &Port| {
             format!(
-                "firewall-cmd --permanent --add-rich-rule='rule family=ipv4 source address=RANGE \
+                "firewall-cmd --permanent --add-rich-rule='rule family={firewalld} source address=RANGE \
                  port port={port} protocol={kind} accept'"
             )
         };
         let command = format!("{} && firewall-cmd --reload", each(&allow));
         ("firewalld".to_owned(), command)
-    } else if has(UFW) {
+    } else if has(ufw) {
         let allow =
             |(kind, port): &Port| format!("ufw allow from RANGE to any port {port} proto {kind}");
         ("ufw".to_owned(), each(&allow))
     } else if table == "filter" && name == "INPUT" {
         let accept = |(kind, port): &Port| {
-            format!("iptables -I INPUT -s RANGE -p {kind} --dport {port} -j ACCEPT")
+            format!("{iptables} -I INPUT -s RANGE -p {kind} --dport {port} -j ACCEPT")
         };
-        ("chain INPUT of iptables".to_owned(), each(&accept))
+        (format!("chain INPUT of {iptables}"), each(&accept))
     } else {
         let accept = |(kind, port): &Port| {
             format!(
-                "nft insert rule {family} {table} {name} ip saddr RANGE {kind} dport {port} accept"
+                "nft insert rule {family} {table} {name} {nft} saddr RANGE {kind} dport {port} accept"
             )
         };
         (
@@ -113,5 +141,9 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         "{who} drops by default and has no rule for {ports}: other nodes cannot reach this one, unless a rule \
          accepts their addresses{or_set}"
     );
-    Finding::degraded(CHECK, found, format!("{fix} {RANGE}"))
+    Finding::degraded(
+        CHECK,
+        found,
+        format!("{fix} (RANGE: addresses of the nodes, such as {range})"),
+    )
 }

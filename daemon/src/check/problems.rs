@@ -29,8 +29,9 @@ pub(crate) fn changing(data_root: &Path, ports: Option<(u16, u16)>) -> HostProbl
 
 fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {
     let asked = ports.map_or_else(Vec::new, |(control, data_path)| vec![control, data_path]);
-    let rules = firewall::read(&asked).ok()?;
-    let forwarding = blocked_forwarding(&rules).map(|(found, _)| found);
+    let rules = firewall::read_for_nodes(&asked).ok()?;
+    let forwarding = blocked_forwarding(&firewall::read_for_containers().ok()?);
+    let forwarding = forwarding.map(|(found, _)| found);
     let incoming = ports.and_then(|(control, data_path)| {
         let (chain, found) = incoming::blocked(&rules, control, data_path)?;
         // A warning that a correct firewall cannot clear would teach users to ignore it.

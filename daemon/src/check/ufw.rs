@@ -7,6 +7,8 @@ use super::firewall::Rules;
 
 /// ufw's file for rules of other programs. It is loaded at boot and by `ufw reload`.
 pub(super) const AFTER_RULES: &str = "/etc/ufw/after.rules";
+/// The same for IPv6.
+pub(super) const AFTER_RULES_IPV6: &str = "/etc/ufw/after6.rules";
 /// The file in which ufw stores the result of `ufw allow` and `ufw deny`.
 pub(super) const USER_RULES: &str = "/etc/ufw/user.rules";
 const BEGIN: &str = "# BEGIN skep: written by skep check --fix\n";
@@ -31,6 +33,11 @@ pub(super) fn block(user_rules: &str, rules: &Rules) -> String {
         lines.push(format!("{PUBLISHED} -j ACCEPT"));
     }
     format!("{BEGIN}{}\nCOMMIT\n{END}", lines.join("\n"))
+}
+
+/// Returns skep's part of [`AFTER_RULES_IPV6`]. ufw accepts the replies, and no IPv6 client of a port is forwarded.
+pub(super) fn ipv6_block() -> String {
+    format!("{BEGIN}*filter\n-A ufw6-after-forward -i skep+ -j ACCEPT\nCOMMIT\n{END}")
 }
 
 /// Returns the text of [`AFTER_RULES`] with `block` in place of an earlier one.

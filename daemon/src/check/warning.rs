@@ -14,15 +14,20 @@ pub fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {
         .into_iter()
         .flat_map(|(control, data_path)| [control, data_path])
         .collect();
-    warning_for(firewall::read(&asked).ok()?, ports)
+    let for_nodes = firewall::read_for_nodes(&asked).ok()?;
+    warning_for(for_nodes, firewall::read_for_containers().ok()?, ports)
 }
 
-fn warning_for(rules: Rules, ports: Option<(u16, u16)>) -> Option<String> {
-    let rules: io::Result<Rules> = Ok(rules);
+fn warning_for(
+    for_nodes: Rules,
+    for_containers: Rules,
+    ports: Option<(u16, u16)>,
+) -> Option<String> {
+    let rules: io::Result<Rules> = Ok(for_nodes);
     // Only `skep check` reports legacy iptables: it cannot be read, and may drop nothing.
     let incoming =
         ports.map(|(control, data_path)| incoming::judge(&rules, false, control, data_path));
-    let forwarding = firewall::judge(rules, false);
+    let forwarding = firewall::judge(Ok(for_containers), false);
     let lines: Vec<String> = incoming
         .into_iter()
         .chain([forwarding])
@@ -54,17 +59,20 @@ mod tests {
             chains: vec![chain("FORWARD")],
             ..Rules::default()
         };
-        let text = warning_for(docker(), Some((2377, 4789))).unwrap();
+        let text = warning_for(docker(), docker(), Some((2377, 4789))).unwrap();
         assert!(text.contains("chain FORWARD") && text.contains("skep check"));
         assert_eq!(text.lines().count(), 3, "{text}");
-        assert!(warning_for(docker(), None).is_some());
+        assert!(warning_for(docker(), docker(), None).is_some());
         let shut = || Rules {
             incoming: vec![chain("INPUT")],
             ..Rules::default()
         };
-        let text = warning_for(shut(), Some((2377, 4789))).unwrap();
+        let text = warning_for(shut(), shut(), Some((2377, 4789))).unwrap();
         assert!(text.contains("4789/udp"), "{text}");
-        assert_eq!(warning_for(shut(), None), None);
-        assert_eq!(warning_for(Rules::default(), Some((2377, 4789))), None);
+        assert_eq!(warning_for(shut(), shut(), None), None);
+        assert_eq!(
+            warning_for(Rules::default(), Rules::default(), Some((2377, 4789))),
+            None
+        );
     }
 }

@@ -40,6 +40,7 @@ const DROP: u32 = 0;
 const ACCEPT: u32 = 1;
 /// A load of the source address: the network header, and the offset in it.
 const SOURCE_ADDRESS: [Payload; 2] = [Payload::Base(1), Payload::Offset(12)];
+const SOURCE_ADDRESS_IPV6: [Payload; 2] = [Payload::Base(1), Payload::Offset(8)];
 /// The names or prefixes of interfaces on which no other node's packets arrive.
 const LOCAL_INTERFACES: [&[u8]; 4] = [b"lo\0", INTERFACE_PREFIX, b"docker", b"br-"];
 /// The name of the iptables target that rejects packets.
@@ -61,6 +62,8 @@ pub struct Chain {
 /// A summary of the nftables rules of this network namespace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rules {
+    /// Whether they are the rules for IPv6.
+    pub is_ipv6: bool,
     /// The chains on the forward hook.
     pub chains: Vec<Chain>,
     /// The chains on the input hook.
@@ -81,17 +84,20 @@ pub fn read(ports: &[u16]) -> io::Result<Rules> {
 }
 
 /// Like [`read`], for IPv6.
-pub fn read_ipv6() -> io::Result<Rules> {
-    read_family(NetfilterProtoFamily::IPv6, &[])
+pub fn read_ipv6(ports: &[u16]) -> io::Result<Rules> {
+    read_family(NetfilterProtoFamily::IPv6, ports)
 }
 
 /// Reads the tables of the family `wanted`, and those of the family `inet`.
 fn read_family(wanted: NetfilterProtoFamily, ports: &[u16]) -> io::Result<Rules> {
-    let mut rules = Rules::default();
+    let mut rules = Rules {
+        is_ipv6: wanted == NetfilterProtoFamily::IPv6,
+        ..Rules::default()
+    };
     let chains = NfTablesMessage::GetChain(ChainMessage {
         attributes: Vec::new(),
     });
-    for (family, message) in dump(chains)? {
+    for (family, message) in dump(NetfilterProtoFamily::Unspec, chains)? {
         let NfTablesMessage::NewChain(chain) = message else {
             continue;
         };
@@ -118,15 +124,19 @@ fn firewall_rules(
     wanted: NetfilterProtoFamily,
 ) -> io::Result<Vec<(&'static str, RuleMessage)>> {
     let chains = rules.chains.iter().chain(&rules.incoming);
-    let tables: BTreeSet<&String> = chains.map(|it| &it.table).collect();
+    let tables: BTreeSet<_> = chains.map(|chain| (chain.family, &chain.table)).collect();
     let mut found = Vec::new();
-    for table in tables {
+    for (name, table) in tables {
+        // A dump by table name ends after the first family that has such a table, and iptables has one `filter` for each.
+        let family = if name == "inet" {
+            NetfilterProtoFamily::Inet
+        } else {
+            wanted
+        };
         let attributes = vec![RuleAttribute::Table(table.clone())];
-        for (family, message) in dump(NfTablesMessage::GetRule(RuleMessage { attributes }))? {
-            if let NfTablesMessage::NewRule(rule) = message
-                && let Some(family) = family_name(family, wanted)
-            {
-                found.push((family, rule));
+        for (_, message) in dump(family, NfTablesMessage::GetRule(RuleMessage { attributes }))? {
+            if let NfTablesMessage::NewRule(rule) = message {
+                found.push((name, rule));
             }
         }
     }
@@ -136,13 +146,18 @@ fn firewall_rules(
 /// Returns whether a firewall accepts all ports from some addresses or on some interface, which may include the other
 /// nodes.
 pub fn accepts_whole_hosts(rules: &Rules) -> io::Result<bool> {
-    let all = firewall_rules(rules, NetfilterProtoFamily::IPv4)?;
-    Ok(all.iter().any(|(_, rule)| accepts_by_source(rule)))
+    let (family, source) = if rules.is_ipv6 {
+        (NetfilterProtoFamily::IPv6, &SOURCE_ADDRESS_IPV6)
+    } else {
+        (NetfilterProtoFamily::IPv4, &SOURCE_ADDRESS)
+    };
+    let all = firewall_rules(rules, family)?;
+    Ok(all.iter().any(|(_, rule)| accepts_by_source(rule, source)))
 }
 
 /// Returns whether a rule accepts by nothing but the source address, or an interface other than loopback and bridges of
 /// containers.
-fn accepts_by_source(rule: &RuleMessage) -> bool {
+fn accepts_by_source(rule: &RuleMessage, source: &[Payload]) -> bool {
     let lists = rule.attributes.iter().filter_map(|it| match it {
         RuleAttribute::Expressions(expressions) => Some(expressions),
         _ => None,
@@ -156,7 +171,7 @@ fn accepts_by_source(rule: &RuleMessage) -> bool {
             match part {
                 ExpressionAttribute::Name(name) if name == "ct" || name == "match" => return false,
                 ExpressionAttribute::Data(Expressions::Payload(load)) => {
-                    if !SOURCE_ADDRESS.iter().all(|it| load.contains(it)) {
+                    if !source.iter().all(|it| load.contains(it)) {
                         return false;
                     }
                     selects = true;
@@ -317,12 +332,15 @@ fn has_verdict(parts: &[ExpressionAttribute], code: u32) -> bool {
     })
 }
 
-/// Dumps all nftables objects of one kind, with their families.
-fn dump(what: NfTablesMessage) -> io::Result<Vec<(NetfilterProtoFamily, NfTablesMessage)>> {
+/// Dumps the nftables objects of one kind and one family, or of all for `Unspec`, with their families.
+fn dump(
+    family: NetfilterProtoFamily,
+    what: NfTablesMessage,
+) -> io::Result<Vec<(NetfilterProtoFamily, NfTablesMessage)>> {
     let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
-    let header = NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, 0);
+    let header = NetfilterHeader::new(family, 0, 0);
     let mut request = NetlinkMessage::from(NetfilterMessage::new(header, what));
     request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
     request.header.sequence_number = 1;

@@ -5,6 +5,7 @@
 //! connections survive a short outage, and new ones get an ICMP error.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use skep_proto::error::with_causes;
 use skep_proto::ids::TaskId;
@@ -20,11 +21,18 @@ use crate::reconcile::{Config, Inner, Netd};
 use crate::rules::{self, Ipv6Rules, NodeRules, OtherForwarding};
 use crate::step::{NamespaceSnapshot, Step};
 
+/// A firewall drops nothing while it reloads, which takes less than this.
+const FIREWALL_RELOAD: Duration = Duration::from_secs(4);
+
 /// Whether the node routes IPv6 for containers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum Routing {
     #[default]
     Off,
+    /// Another program's firewall would drop the packets.
+    Blocked,
+    /// It has not done so since this time.
+    UnblockedAt(Instant),
     On,
     /// The kernel lacks a part of nftables.
     Unsupported,
@@ -103,12 +111,20 @@ impl<K: Kernel> Netd<K> {
         inner: &mut Inner,
         seen: &NamespaceSnapshot,
     ) -> Result<(), KernelError> {
-        if inner.ipv6.routing == Routing::Off
-            && inner.underlay.has_ipv6()
-            && !self.kernel.blocks_ipv6_forwarding().await?
-        {
-            inner.ipv6.routing = self.probe_ipv6().await;
-            inner.expect_new_interfaces();
+        let is_decided = matches!(inner.ipv6.routing, Routing::On | Routing::Unsupported);
+        if !is_decided && inner.underlay.has_ipv6() {
+            let is_blocked = self.kernel.blocks_ipv6_forwarding().await?;
+            inner.ipv6.routing = match inner.ipv6.routing {
+                _ if is_blocked => Routing::Blocked,
+                Routing::Blocked => Routing::UnblockedAt(Instant::now()),
+                Routing::UnblockedAt(at) if at.elapsed() < FIREWALL_RELOAD => {
+                    Routing::UnblockedAt(at)
+                }
+                _ => {
+                    inner.expect_new_interfaces();
+                    self.probe_ipv6().await
+                }
+            };
         }
         if inner.ipv6.routing != Routing::On {
             return Ok(());
@@ -191,7 +207,34 @@ impl<K: Kernel> Netd<K> {
         self.kernel.run(&Ns::Host, entry).await.map_err(failed)?;
         let configured = self.configure_ipv6(task, &egress, egress.inside()).await;
         configured.map_err(failed)?;
+        self.stop_awaiting_ipv6(inner, task)
+    }
 
+    /// Leaves a running container without IPv6 if it has set up a device of its own. A route that came later would lead
+    /// past its VPN. `seen` is a snapshot of its namespace.
+    pub(crate) fn withhold_ipv6(
+        &self,
+        inner: &mut Inner,
+        task: TaskId,
+        seen: &NamespaceSnapshot,
+    ) -> Result<(), NetError> {
+        let record = inner.tasks.get(&task).map(|attached| &attached.record);
+        let Some(record) = record.filter(|record| record.awaits_ipv6) else {
+            return Ok(());
+        };
+        let is_known =
+            |name: &String| name == "lo" || record.interfaces(task).any(|(own, ..)| own == *name);
+        if seen
+            .links
+            .iter()
+            .all(|(name, link)| !link.up || is_known(name))
+        {
+            return Ok(());
+        }
+        self.stop_awaiting_ipv6(inner, task)
+    }
+
+    fn stop_awaiting_ipv6(&self, inner: &mut Inner, task: TaskId) -> Result<(), NetError> {
         let Some(attached) = inner.tasks.get_mut(&task) else {
             return Ok(());
         };

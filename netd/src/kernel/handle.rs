@@ -79,32 +79,10 @@ pub(super) async fn other_step(
         },
         Step::PutPolicy(policy) => route::put_policy(handle, *policy).await,
         Step::DropPolicy(policy) => route::drop_policy(handle, *policy).await,
-        Step::PutForwarding(it) => {
-            neighbour::put_forwarding(handle, last.index(handle, &it.dev).await?, it).await
-        }
-        Step::DropForwarding(it) => {
-            neighbour::drop_forwarding(handle, last.index(handle, &it.dev).await?, it).await
-        }
-        Step::PutNeighbour(it) => {
-            let index = last.index(handle, &it.dev).await?;
-            neighbour::put(handle, index, it.address.into(), it.mac).await
-        }
-        Step::DropNeighbour(it) => {
-            let index = last.index(handle, &it.dev).await?;
-            neighbour::drop(handle, index, it.address.into(), it.mac).await
-        }
         Step::AddIpv6Address { dev, address } => {
             ipv6::add_address(handle, index(dev).await?, *address).await
         }
         Step::PutIpv6Route(route) => ipv6::put_route(handle, index(&route.dev).await?, route).await,
-        Step::PutIpv6Neighbour(entry) => {
-            let index = last.index(handle, &entry.dev).await?;
-            neighbour::put(handle, index, entry.address.into(), entry.mac).await
-        }
-        Step::DropIpv6Neighbour(entry) => {
-            let index = last.index(handle, &entry.dev).await?;
-            neighbour::drop(handle, index, entry.address.into(), entry.mac).await
-        }
         Step::PutWireguardPeer { .. } | Step::DropWireguardPeer { .. } => {
             netlink.configure_wireguard(step).await
         }
@@ -126,6 +104,35 @@ pub(super) async fn other_step(
             netlink
                 .netfilter(move |socket| nft::commit(socket, &edits))
                 .await
+        }
+        _ => entry_step(handle, step, last).await,
+    }
+}
+
+/// Runs a step that changes an FDB or neighbour entry.
+async fn entry_step(handle: &socket::Handle, step: &Step, last: &mut LastDevice) -> io::Result<()> {
+    match step {
+        Step::PutForwarding(it) => {
+            neighbour::put_forwarding(handle, last.index(handle, &it.dev).await?, it).await
+        }
+        Step::DropForwarding(it) => {
+            neighbour::drop_forwarding(handle, last.index(handle, &it.dev).await?, it).await
+        }
+        Step::PutNeighbour(it) => {
+            let index = last.index(handle, &it.dev).await?;
+            neighbour::put(handle, index, it.address.into(), it.mac).await
+        }
+        Step::DropNeighbour(it) => {
+            let index = last.index(handle, &it.dev).await?;
+            neighbour::drop(handle, index, it.address.into(), it.mac).await
+        }
+        Step::PutIpv6Neighbour(entry) => {
+            let index = last.index(handle, &entry.dev).await?;
+            neighbour::put(handle, index, entry.address.into(), entry.mac).await
+        }
+        Step::DropIpv6Neighbour(entry) => {
+            let index = last.index(handle, &entry.dev).await?;
+            neighbour::drop(handle, index, entry.address.into(), entry.mac).await
         }
         _ => Err(io::Error::from(io::ErrorKind::Unsupported)),
     }

@@ -348,7 +348,7 @@ impl Kernel for LinuxKernel {
     }
 
     async fn blocks_ipv6_forwarding(&self) -> Result<bool, KernelError> {
-        let rules = netns::inside(Arc::clone(&self.host), firewall::read_ipv6).await;
+        let rules = netns::inside(Arc::clone(&self.host), || firewall::read_ipv6(&[])).await;
         let rules = rules.map_err(|error| KernelError::new("read the firewall's rules", error))?;
         Ok(firewall::blocked_forwarding(&rules).is_some())
     }

@@ -424,6 +424,9 @@ impl<'a, K: Kernel> Pass<'a, K> {
         let inside = self.netd.kernel.look(ns).await.map_err(failed)?;
         // Any container that joins the namespace of a standalone one may configure it.
         let is_self_managed = task.is_standalone() || self.limits.self_managed.contains(&task);
+        if is_self_managed {
+            self.netd.withhold_ipv6(self.inner, task, &inside)?;
+        }
         let inside = (!is_self_managed).then_some(&inside);
         let mut recreated = Vec::new();
         for wire in wires {

@@ -346,6 +346,9 @@ fn running_containers_get_ipv6_when_their_node_does() {
         let world = without_route(place).await;
         start_tasks(&world).await;
         let standalone = start_standalone(&world, 7).await;
+        let with_vpn = start_standalone(&world, 8).await;
+        let path = world.nodes[0].kernel.path_of(&with_vpn);
+        world.inside(&path, "ip link add vpn0 up type veth").await;
         settle(&world).await;
         assert_eq!(world.setting(0, FORWARDING).await, "0");
         assert!(!world.on("node-1", "nft list tables").await.contains("ip6"));
@@ -355,6 +358,7 @@ fn running_containers_get_ipv6_when_their_node_does() {
         assert_eq!(settle(&world).await, [""; 0]);
         assert_egress(&world).await;
         request(&world, &standalone).await.unwrap();
+        assert_no_route(&world, &with_vpn).await;
     });
 }
 
@@ -363,14 +367,28 @@ fn containers_get_no_ipv6_while_a_firewall_would_drop_it() {
     run(|place| async {
         let world = without_route(place).await;
         let drops = "nft 'add table ip6 filter; add chain ip6 filter FORWARD { type filter hook forward priority 0; policy drop; }'";
+        // As with iptables, a table of the same name comes first.
+        world.on("node-1", "nft add table ip filter").await;
         world.on("node-1", drops).await;
         advertise(&world, 600).await;
         start_tasks(&world).await;
         settle(&world).await;
         assert_no_route(&world, &ns_of(PLAIN)).await;
 
+        // A reload of the firewall.
+        world.on("node-1", "nft delete table ip6 filter").await;
+        settle(&world).await;
+        world.on("node-1", drops).await;
+        settle(&world).await;
+        assert_no_route(&world, &ns_of(PLAIN)).await;
+
         let allows = r#"for side in iifname oifname; do nft add rule ip6 filter FORWARD $side '"skep*"' accept; done"#;
         world.on("node-1", allows).await;
+        until("the node routes IPv6", async || {
+            world.check_all(0).await;
+            world.setting(0, FORWARDING).await == "1"
+        })
+        .await;
         settle(&world).await;
         assert_egress(&world).await;
     });

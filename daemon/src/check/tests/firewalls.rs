@@ -259,3 +259,47 @@ fn other_firewalls_are_recognised() {
     let found = firewall::judge(Err(io::Error::from_raw_os_error(libc::EPERM)), false);
     assert_eq!(found.state, State::Degraded);
 }
+
+#[test]
+fn an_ipv6_chain_is_judged_apart_from_the_ipv4_ones() {
+    use ipv6::Connectivity::{DualStack, Ipv6Only, NoIpv6};
+    let table = Table {
+        family: Family::Ip6,
+        name: "filter",
+    };
+    let add_chain = |name: &str, base| Edit::AddChain {
+        table,
+        name: name.to_owned(),
+        base,
+    };
+    let hook = Base {
+        kind: Kind::Filter,
+        hook: Hook::Forward,
+        priority: 0,
+        policy: Policy::Drop,
+    };
+    let drops = vec![Edit::AddTable(table), add_chain("FORWARD", Some(hook))];
+    assert_eq!(forwarding(vec![drops.clone()]).state, State::Ok);
+
+    let rules = with_rules(vec![drops.clone()], || firewall::read_ipv6(&[]));
+    assert_eq!(ipv6::judge(NoIpv6, &rules, || false), None);
+    let found = ipv6::judge(DualStack, &rules, || true).unwrap();
+    assert_eq!(found.state, State::Degraded);
+    assert!(found.mend.unwrap().starts_with("ip6tables -I FORWARD"));
+
+    let ufw = vec![add_chain("ufw6-user-input", None)];
+    let rules = with_rules(vec![drops, ufw], || firewall::read_ipv6(&[]));
+    let found = ipv6::judge(DualStack, &rules, || true).unwrap();
+    assert!(found.mend.unwrap().ends_with(" check --fix"));
+
+    let ipv4 = chain("FORWARD", "filter", Policy::Drop, None);
+    let rules = with_rules(vec![ipv4], || firewall::read_ipv6(&[]));
+    for (connectivity, has_dns64, state) in [
+        (DualStack, false, State::Ok),
+        (Ipv6Only, true, State::Ok),
+        (Ipv6Only, false, State::Degraded),
+    ] {
+        let found = ipv6::judge(connectivity, &rules, || has_dns64).unwrap();
+        assert_eq!(found.state, state, "{found:?}");
+    }
+}
