@@ -7,7 +7,7 @@ use std::path::Path;
 
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::load::{Load, Stop};
-use skep_harness::releases;
+use skep_harness::{ipv6, releases};
 use skep_proto::level::KNOWN;
 
 const SKEP: &str = env!("CARGO_BIN_EXE_skep-tested");
@@ -225,4 +225,34 @@ fn stops_cleanly(cluster: &Cluster, on: &str) {
     cluster.until("the task has stopped", || task()["state"] == "shutdown");
     assert_eq!(task()["exit_code"], 0);
     assert!(!mounted());
+}
+
+#[test]
+fn running_tasks_get_ipv6_with_the_upgrade_of_their_node() {
+    let on = "node-1";
+    let released = releases::binary();
+    let cluster = Cluster::bare(SKEP, 1);
+    install(&cluster, on, &released);
+    let cluster = cluster.founded(1, 0);
+    let address = format!("{}\n", ipv6::advertise(&cluster, 1)[0]);
+    for options in ["--name plain", "--name published --publish 8080:80"] {
+        let create = format!("service create --update-monitor 100ms {options} skep/hello");
+        cluster.skep_ok(on, &create);
+    }
+    cluster.skep_ok(on, "run -d --name standalone skep/hello");
+    let get = |exec: &str| cluster.skep_output(on, &format!("{exec} /hello get {}", ipv6::URL));
+    let pids = || ["plain", "published"].map(|name| cluster.running(on, name)[0]["pid"].clone());
+    assert_ne!(get("task exec plain").code, 0);
+    let before = pids();
+
+    install(&cluster, on, Path::new(SKEP));
+    for exec in ["task exec plain", "task exec published"] {
+        cluster.until(exec, || get(exec).out == address);
+    }
+    assert_eq!(pids(), before);
+
+    // It may have set up a VPN or a firewall for IPv4 only.
+    assert!(get("exec standalone").err.contains("failed"));
+    cluster.skep_ok(on, "restart standalone");
+    assert_eq!(get("exec standalone").out, address);
 }

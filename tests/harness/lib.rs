@@ -11,6 +11,7 @@ pub mod gate;
 pub mod images;
 pub mod in_process;
 pub mod interface;
+pub mod ipv6;
 pub mod linear;
 pub mod load;
 pub mod packages;

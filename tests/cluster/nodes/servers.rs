@@ -1,5 +1,6 @@
 //! Installs, joins, upgrades and uninstalls machines that have only sshd, sudo and systemd.
 
+mod ipv6_only;
 mod providers;
 mod tutorial;
 

@@ -42,13 +42,7 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
     )?;
     ensure!(it.ipv4 != Some(false), "EnableIPv4: every network has IPv4");
     named("Driver", &it.ipam.driver, &[("default", ())]).context("IPAM")?;
-    for range in &it.ipam.config {
-        let ip_range = range.ip_range.as_deref().unwrap_or_default();
-        for text in [&range.subnet, &range.gateway, ip_range] {
-            validate::refuse_ipv6(text)
-                .map_err(|error| anyhow::anyhow!("IPAM.Config: \"{text}\": {error}"))?;
-        }
-    }
+    refuse_ipv6(&it.ipam.config)?;
     let range = it.ipam.config.pop().unwrap_or_default();
     ensure!(
         it.ipam.config.is_empty(),
@@ -102,6 +96,17 @@ pub fn network(json: Value) -> Result<NetworkSpec> {
         );
     }
     unread.refuse().map(|()| spec)
+}
+
+fn refuse_ipv6(ranges: &[model::IpamConfig]) -> Result<()> {
+    for range in ranges {
+        let ip_range = range.ip_range.as_deref().unwrap_or_default();
+        for text in [&range.subnet, &range.gateway, ip_range] {
+            validate::refuse_ipv6(text)
+                .map_err(|error| anyhow::anyhow!("IPAM.Config: \"{text}\": {error}"))?;
+        }
+    }
+    Ok(())
 }
 
 fn table(unread: &mut Unread, parent: &str, key: &'static str) -> Result<Table> {

@@ -1,0 +1,119 @@
+//! IPv6 egress on nodes that also have IPv4.
+
+use std::time::Duration;
+
+use skep_harness::cluster::{Cluster, node, pause};
+use skep_harness::ipv6::{self, ROUTE_LIFETIME, URL};
+use skep_harness::packages;
+
+use crate::SKEP;
+
+const ON: &str = "node-1";
+
+#[test]
+#[ignore = "slow tier"]
+fn tasks_containers_and_builds_use_the_ipv6_of_a_dual_stack_node() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    cluster.skep_ok(ON, "network create front");
+    cluster.skep_ok(ON, "network create --internal back");
+    let create = |name: &str, options: &str| {
+        let line = format!(
+            "service create --name {name} --update-monitor 100ms --constraint node.hostname==node-2 {options} skep/hello"
+        );
+        cluster.skep_ok(ON, &line);
+    };
+    let get = |name: &str| cluster.skep_output(ON, &format!("task exec {name} /hello get {URL}"));
+    create("early", "--network front");
+    assert_ne!(get("early").code, 0);
+
+    let addresses = ipv6::advertise(&cluster, 2);
+    let [first, second] = [0, 1].map(|index| format!("{}\n", addresses[index]));
+    cluster.until("a running task gets IPv6", || get("early").out == second);
+    create("published", "--network front --publish 8080:80");
+    create("internal", "--network back");
+    assert_eq!(get("published").out, second);
+    assert!(get("internal").err.contains("failed"));
+
+    cluster.skep_ok(ON, "network create -d bridge local");
+    cluster.skep_ok(ON, "network create -d bridge --internal closed");
+    let run =
+        |options| cluster.skep_output(ON, &format!("run --rm {options} skep/hello get {URL}"));
+    for network in ["--network bridge", "--network local"] {
+        assert_eq!(run(network).out, first, "{network}");
+    }
+    for options in [
+        "--network closed",
+        "--sysctl net.ipv6.conf.all.disable_ipv6=1",
+    ] {
+        let refused = run(options);
+        assert!(refused.err.contains("failed"), "{options}: {refused:?}");
+    }
+    cluster.skep_ok(ON, "run -d --name moved --network closed skep/hello");
+    cluster.skep_ok(ON, "network connect local moved");
+    assert_eq!(
+        cluster.skep_ok(ON, &format!("exec moved /hello get {URL}")),
+        first
+    );
+    let build =
+        format!(r#"printf 'FROM skep/hello\nRUN ["/hello", "get", "{URL}"]' | skep build - 2>&1"#);
+    assert!(cluster.shell(ON, &build).contains(first.trim()));
+
+    cluster.lab.kill_daemon("node-2").unwrap();
+    cluster.start("node-2");
+    pause(Duration::from_secs(ROUTE_LIFETIME));
+    for name in (1..=2).map(node) {
+        let routes = cluster.shell(&name, "ip -6 route show default");
+        assert!(routes.contains("proto ra"), "{name}: {routes}");
+    }
+    for name in ["early", "published"] {
+        assert_eq!(get(name).out, second, "{name}");
+    }
+}
+
+/// Installs and enables Debian's ufw in the node's own mount namespace.
+fn enable_ufw(cluster: &Cluster) {
+    let tree = packages::host_tree(&["iptables", "ufw"]);
+    let script = format!(
+        "test -e /run/lab/lab; cd '{}'
+        for path in /etc /usr/sbin /usr/lib /usr/share; do
+            layers=$path; for layer in .$path .${{path#/usr}}; do
+                case $layers in *$PWD/$layer*) ;; *) [ ! -d $layer ] || layers=$layers:$PWD/$layer;; esac
+            done
+            mkdir -p /run/ufw-files$path/upper /run/ufw-files$path/work
+            mount -t overlay -o lowerdir=$layers,upperdir=/run/ufw-files$path/upper,workdir=/run/ufw-files$path/work overlay $path
+        done
+        for name in iptables ip6tables; do for suffix in '' -restore -save; do
+            ln -sf xtables-nft-multi /usr/sbin/$name$suffix
+        done; done
+        cp /usr/share/ufw/iptables/*.rules /usr/share/ufw/ufw.conf /etc/ufw/
+        sed -i '/^IPT_SYSCTL=/d' /etc/default/ufw
+        ufw logging off; ufw --force enable",
+        tree.display()
+    );
+    cluster.shell(ON, &script);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn containers_behind_ufw_get_ipv6_after_the_fix() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    enable_ufw(&cluster);
+    let address = format!("{}\n", ipv6::advertise(&cluster, 1)[0]);
+    cluster.skep_ok(
+        ON,
+        "service create --name web --update-monitor 100ms skep/hello",
+    );
+    let get = || cluster.skep_output(ON, &format!("task exec web /hello get {URL}"));
+    let check = || {
+        cluster
+            .skep_output(ON, "check --data-root /run/lab/store/checked")
+            .out
+    };
+    let refused = get();
+    assert!(refused.err.contains("os error"), "not at once: {refused:?}");
+    assert!(check().contains("table ip6 filter (ufw)"), "{}", check());
+
+    cluster.skep_ok(ON, "check --fix");
+    cluster.until("the task has IPv6", || get().out == address);
+    assert!(check().contains("containers can use it"), "{}", check());
+}
