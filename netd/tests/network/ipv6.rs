@@ -127,7 +127,7 @@ async fn arrives(from: &UdpSocket, address: Ipv6Addr, to: &UdpSocket) -> bool {
 }
 
 async fn start_standalone(world: &World, number: u8) -> Ns {
-    let id = TaskId::new(u128::from(number)).to_standalone();
+    let id = TaskId::standalone(number.into());
     let options = InterfaceOptions {
         default_bridge: true,
         ..InterfaceOptions::default()
