@@ -31,8 +31,14 @@ use crate::step::Step;
 /// thousands of ports takes seconds to apply on a busy node.
 pub(crate) const VIEW_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The networks of a container, and the options of a standalone one.
-type Wanted<'a> = (&'a [AssignedAttachment], Option<&'a InterfaceOptions>);
+/// How a container is to be connected.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted<'a> {
+    pub attachments: &'a [AssignedAttachment],
+    /// Only for a standalone container.
+    pub options: Option<&'a InterfaceOptions>,
+    pub is_ipv4_only: bool,
+}
 
 /// What only the interfaces of a standalone container have.
 #[derive(Clone, Debug, Default)]
@@ -92,15 +98,38 @@ impl<K: Kernel> Netd<K> {
         ports: &[HostPort],
         dns: &DnsConfig,
     ) -> Result<(), NetError> {
-        self.attach_as(task, netns, (attachments, None), ports, dns)
-            .await
+        let wanted = Wanted {
+            attachments,
+            options: None,
+            is_ipv4_only: false,
+        };
+        self.attach_as(task, netns, wanted, ports, dns).await
+    }
+
+    /// Like [`Self::attach`], with what the task's spec says about DNS and IPv6.
+    ///
+    /// # Errors
+    /// As for [`Self::attach`].
+    pub async fn attach_task(
+        &self,
+        task: TaskId,
+        attachments: &[AssignedAttachment],
+        ports: &[HostPort],
+        spec: &skep_proto::spec::ContainerSpec,
+    ) -> Result<(), NetError> {
+        let wanted = Wanted {
+            attachments,
+            options: None,
+            is_ipv4_only: spec.is_ipv4_only(),
+        };
+        self.attach_as(task, None, wanted, ports, &spec.dns).await
     }
 
     pub(crate) async fn attach_as(
         &self,
         task: TaskId,
         netns: Option<OwnedFd>,
-        wanted @ (attachments, _): Wanted<'_>,
+        wanted @ Wanted { attachments, .. }: Wanted<'_>,
         ports: &[HostPort],
         dns: &DnsConfig,
     ) -> Result<(), NetError> {
@@ -184,7 +213,11 @@ impl<K: Kernel> Netd<K> {
         &self,
         task: TaskId,
         awaited: CurrentView,
-        (attachments, options): Wanted<'_>,
+        Wanted {
+            attachments,
+            options,
+            is_ipv4_only,
+        }: Wanted<'_>,
         ports: &[HostPort],
         dns: &DnsConfig,
     ) -> Result<Record, NetError> {
@@ -200,6 +233,7 @@ impl<K: Kernel> Netd<K> {
         if let Some(options) = options {
             options.apply(&mut record, &local);
         }
+        record.is_ipv4_only = is_ipv4_only;
         record.servers.clone_from(&dns.servers);
         record.search = Some(dns.search.clone());
         // A previous daemon may have attached it and died before reporting that. Dropping its resolver frees the port.

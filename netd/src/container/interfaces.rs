@@ -9,7 +9,6 @@ use std::net::Ipv4Addr;
 use skep_proto::assignment::AssignedAttachment;
 use skep_proto::endpoint::{BRIDGE_ID, MacAddress};
 use skep_proto::ids::{NetworkId, TaskId};
-use skep_proto::spec::DnsConfig;
 use skep_proto::view::View;
 
 use crate::container::attach::{InterfaceOptions, VIEW_TIMEOUT, networks_of, shows};
@@ -94,10 +93,14 @@ impl<K: Kernel> Netd<K> {
         task: TaskId,
         attachments: &[AssignedAttachment],
         options: &InterfaceOptions,
-        (ports, dns): (&[HostPort], &DnsConfig),
+        (ports, spec): (&[HostPort], &skep_proto::spec::ContainerSpec),
     ) -> Result<(), NetError> {
-        self.attach_as(task, None, (attachments, Some(options)), ports, dns)
-            .await
+        let wanted = super::attach::Wanted {
+            attachments,
+            options: Some(options),
+            is_ipv4_only: spec.is_ipv4_only(),
+        };
+        self.attach_as(task, None, wanted, ports, &spec.dns).await
     }
 
     /// Returns the networks of a container, or `None` if it is not attached.

@@ -60,6 +60,9 @@ pub(crate) struct Record {
     /// have set up a VPN or a firewall for IPv4 only.
     #[serde(default)]
     pub(crate) awaits_ipv6: bool,
+    /// Whether it never gets IPv6.
+    #[serde(default)]
+    pub(crate) is_ipv4_only: bool,
     /// Whether its DNS queries may be forwarded to external resolvers.
     pub(crate) outside: bool,
     pub(crate) ports: Vec<PortRecord>,
@@ -151,6 +154,7 @@ impl Record {
             default_bridge: false,
             egress_mac: None,
             awaits_ipv6: true,
+            is_ipv4_only: false,
             outside,
             ports,
             servers: Vec::new(),

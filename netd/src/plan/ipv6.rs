@@ -57,7 +57,8 @@ impl Ipv6Egress {
                 node_mac: gateway?.mac,
             }
         };
-        (record.outside && rules.ipv6.routes(egress.node_device)).then_some(egress)
+        (record.outside && !record.is_ipv4_only && rules.ipv6.routes(egress.node_device))
+            .then_some(egress)
     }
 
     /// Returns the node's entry for the container.

@@ -132,9 +132,9 @@ async fn start_standalone(world: &World, number: u8) -> Ns {
         default_bridge: true,
         ..InterfaceOptions::default()
     };
-    let dns = skep_proto::spec::DnsConfig::default();
+    let spec = skep_proto::spec::ContainerSpec::new("any");
     let netd = &world.nodes[0].netd;
-    let attached = netd.attach_standalone(id, &[], &options, (&[], &dns));
+    let attached = netd.attach_standalone(id, &[], &options, (&[], &spec));
     attached.await.unwrap();
     task_ns(&id.to_string())
 }

@@ -93,6 +93,19 @@ pub struct Hook {
 }
 
 impl ContainerSpec {
+    /// Whether it gets no IPv6 egress. It may set up a VPN or a firewall for IPv4 only, which IPv6 would pass.
+    pub fn is_ipv4_only(&self) -> bool {
+        let mut added = self
+            .privileges
+            .cap_add
+            .iter()
+            .filter_map(|name| crate::validate::capability(name));
+        let manages_network =
+            self.privileges.privileged || added.any(|name| ["ALL", "NET_ADMIN"].contains(&name));
+        let setting = self.sysctls.get("net.ipv6.conf.all.disable_ipv6");
+        manages_network && setting.is_none_or(|value| value != "0")
+    }
+
     /// Creates a spec with default settings and an image that a manager has yet to resolve.
     pub fn new(image: impl Into<String>) -> Self {
         Self {

@@ -32,17 +32,25 @@ fn tasks_containers_and_builds_use_the_ipv6_of_a_dual_stack_node() {
     create("published", "--network front --publish 8080:80");
     create("internal", "--network back");
     assert_eq!(get("published").out, second);
-    assert!(get("internal").err.contains("failed"));
+    create("vpn", "--network front --cap-add NET_ADMIN");
+    for name in ["internal", "vpn"] {
+        assert!(get(name).err.contains("failed"), "{name}");
+    }
 
     cluster.skep_ok(ON, "network create -d bridge local");
     cluster.skep_ok(ON, "network create -d bridge --internal closed");
     let run =
         |options| cluster.skep_output(ON, &format!("run --rm {options} skep/hello get {URL}"));
-    for network in ["--network bridge", "--network local"] {
+    for network in [
+        "--network bridge",
+        "--network local",
+        "--cap-add NET_ADMIN --sysctl net.ipv6.conf.all.disable_ipv6=0",
+    ] {
         assert_eq!(run(network).out, first, "{network}");
     }
     for options in [
         "--network closed",
+        "--cap-add NET_ADMIN",
         "--sysctl net.ipv6.conf.all.disable_ipv6=1",
     ] {
         let refused = run(options);

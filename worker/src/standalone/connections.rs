@@ -250,10 +250,10 @@ impl StandaloneRunner {
         // A run that started without a network has only a namespace.
         if id.is_standalone() && self.netd.interfaces(id).await.is_none() {
             let (record, options) = (entry.record(), InterfaceOptions::default());
-            let dns = &record.spec.task.container.dns;
+            let spec = &record.spec.task.container;
             let attached = self
                 .netd
-                .attach_standalone(id, &[], &options, (&[], dns))
+                .attach_standalone(id, &[], &options, (&[], spec))
                 .await;
             attached.map_err(Error::failed)?;
         }

@@ -138,7 +138,7 @@ impl StandaloneRunner {
         }
         let attached =
             self.netd
-                .attach_standalone(id, &attachments, &interfaces, (&ports, &request.spec.dns));
+                .attach_standalone(id, &attachments, &interfaces, (&ports, &request.spec));
         attached.await.map_err(attach_failed)?;
         self.refresh_member(id, &record).await;
         self.publish_interfaces(id, "connect").await;

@@ -51,9 +51,13 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
 
     async fn attach_networks(&self, order: &TaskAssignment) -> Result<(), NetError> {
         let (netd, task) = (&self.tools.netd, &order.task);
-        let dns = &task.spec.container.dns;
-        netd.attach(self.id, None, &task.attachments, &order.ports, dns)
-            .await
+        netd.attach_task(
+            self.id,
+            &task.attachments,
+            &order.ports,
+            &task.spec.container,
+        )
+        .await
     }
 
     /// Returns the container's network namespace, unless the task has ended or its assignment has changed.
