@@ -73,7 +73,7 @@ fn the_page_follows_a_node_loss_shows_text_as_text_and_says_when_it_is_stale() {
         ("services/odd", MARKUP),
         ("services/odd", "max replicas per node"),
         ("status", "replicas-missing"),
-        ("nodes/node-2", "metrics."),
+        ("nodes/node-2", "metrics.global"),
         ("events", "odd"),
         ("drills", "passed"),
     ] {
@@ -167,7 +167,11 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
     shows("services/db", "[data-label=State]", "unknown");
     assert_eq!(count("td .good"), 0);
 
+    shows("volumes", "[data-label=\"Last use\"]", "unknown");
     every_page_fits_a_phone(&browser, &shows);
+
+    cluster.skep_ok("node-1", "node rm --force node-2");
+    shows("services/agent", "main", "Node node-2 was removed");
 }
 
 fn every_page_fits_a_phone(browser: &Browser, shows: &dyn Fn(&str, &str, &str)) {

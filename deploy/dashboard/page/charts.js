@@ -4,6 +4,7 @@
 /** @typedef {{at: number, cpus: number, memory: number, requests: number, errors: number}} Point */
 /** @typedef {{step: number, points: Point[], deploys: {at: number, label: string}[], notices: string[]}} UsageHistory */
 
+const SAMPLE_DELAY_MS = 15000;
 const SPANS = { day: 86400000, hour: 3600000 };
 /** @type {() => keyof typeof SPANS} */
 const span = () => (setting("span") === "hour" ? "hour" : "day");
@@ -37,7 +38,10 @@ function chart({ step, points, deploys }, { key, title, least, text }, from, to)
   });
   const marks = deploys.filter(({ at }) => at >= from).map(({ at, label }) =>
     shape("line", { class: "deploy", x1: x(at), x2: x(at), y1: 0, y2: 100 }, shape("title", {}, `${clock(at)}: ${label}`)));
-  const summary = `last ${text(points.at(-1)[key])}, peak ${text(peak)}`;
+  const last = points.at(-1);
+  // A node writes a step when that has ended.
+  const age = last.at + 2 * step + SAMPLE_DELAY_MS < to ? ` at ${clock(last.at)}` : "";
+  const summary = `last ${text(last[key])}${age}, peak ${text(peak)}`;
   return element("section", { class: "card chart", "data-chart": key },
     element("h3", {}, title, element("span", { class: "muted" }, summary)),
     shape("svg", { viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": `${title}: ${summary}` }, bars, marks),

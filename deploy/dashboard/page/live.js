@@ -96,7 +96,12 @@ function tick() {
   if (!outdated) return;
   outdated = false;
 
-  for (const link of document.querySelectorAll("nav a")) link.toggleAttribute("aria-current", link.getAttribute("href") === `#${tab}`);
+  for (const link of document.querySelectorAll("nav a")) {
+    const target = link.getAttribute("href")?.split("?")[0];
+    link.toggleAttribute("aria-current", target === `#${tab}`);
+    // A view keeps its filter while another is open.
+    if (target === location.hash.split("?")[0]) link.setAttribute("href", location.hash);
+  }
   // If only the status has failed, the rest of the first page is still shown.
   const rest = tab === "status" && others[0].data && nodesView(others[0].data, others[1]);
   const content = main.isGone && gone ? element("h1", {}, gone(main))
@@ -113,5 +118,6 @@ function navigate() {
 
 addEventListener("hashchange", navigate);
 filter.addEventListener("input", () => change({ filter: filter.value, page: 0 }));
+document.addEventListener("selectionchange", () => (outdated = true));
 setInterval(tick, POLL_MS / 4);
 navigate();

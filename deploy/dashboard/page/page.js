@@ -4,7 +4,7 @@
 /** @typedef {Record<string, string>} Labels */
 /** @typedef {{id: string, name: string, address: string, role: string, state: string, availability: string,
  *   problem: string, labels: Labels, nanoCpus: number, memory: number, release: string, platform: string}} ClusterNode */
-/** @typedef {{id: string, name: string, mode: string, image: string, running: number, desired: number,
+/** @typedef {{id: string, name: string, mode: string, image: string, running: number, desired: number, completed?: ?number,
  *   stack: ?string, status: ?string, update: ?string, ports: string[], morePorts: number}} Service */
 /** @typedef {{service: string, slot: string, node: ?string, state: string}} LiveTask */
 /** @typedef {{nodes: ClusterNode[], services: Service[], tasks: LiveTask[]}} Overview */
@@ -36,6 +36,8 @@ const TONES = {
 
 /** Past the first page, the events stay as they were, so that new ones do not shift the rows. @type {any[]} */
 let pagedEvents = [];
+/** The lines that each log shows. @type {Map<string, any[]>} */
+const shownLogs = new Map();
 
 /** A button that changes the view's settings. @type {(label: string, disabled: boolean, changes: Attributes) => HTMLElement} */
 function button(label, disabled, changes) {
@@ -80,8 +82,8 @@ const byName = (a, b) => a.name.localeCompare(b.name, undefined, { numeric: true
 const size = (bytes) => (bytes < 2 ** 20 ? `${Math.round(bytes / 2 ** 10)} KiB`
   : bytes < 2 ** 30 ? `${Math.round(bytes / 2 ** 20)} MiB` : `${(bytes / 2 ** 30).toFixed(1)} GiB`);
 /** @type {(service: Service) => Child} */
-const replicas = ({ running, desired }) =>
-  element("span", { class: running < desired ? "warn" : desired > 0 ? "good" : "muted" }, `${running}/${desired}`);
+const replicas = ({ running, desired, completed }) => element("span", { class: running < desired ? "warn" : desired > 0 ? "good" : "muted" },
+  `${running}/${desired}`, typeof completed === "number" && ` (${completed} completed)`);
 /** @type {(service: Service) => Child} */
 const serviceStatus = (service) =>
   service.status && (NORMAL.includes(service.status) ? coloured(service.status) : element("span", { class: "bad" }, service.status));
@@ -259,13 +261,21 @@ function servicesView({ services }, usage) {
 
 /** @type {(line: {at: number, source: ?string, text: string}) => HTMLElement} */
 const logLine = ({ at, source, text }) => element("span", { "data-key": `${at} ${source}` },
-  element("span", { class: "muted" }, `${new Date(at).toLocaleTimeString()} ${source} `), `${text}\n`);
+  element("span", { class: "muted" }, `${new Date(at).toLocaleTimeString()} ${source?.replace(/\.[0-9a-z]{25}@/, "@")} `), `${text}\n`);
 
 /** @type {(logs: Source, key: string) => Child} */
 function logLines({ data, error }, key) {
   if (error || !data) return note(error ?? "Loading\u2026");
-  const lines = data.lines.filter((line) => matches(`${line.source} ${line.text}`)).map(logLine);
-  return [data.notices.map(note), lines.length ? element("pre", { "data-key": key }, lines) : note("No log lines.")];
+  // New lines would push a selected one out.
+  const selection = getSelection();
+  const isHeld = shownLogs.has(key) && selection?.isCollapsed === false
+    && Boolean(view.querySelector(`pre[data-key=${key}]`)?.contains(selection.anchorNode));
+  if (!isHeld) shownLogs.set(key, data.lines);
+  const lines = (shownLogs.get(key) ?? []).filter((line) => matches(`${line.source} ${line.text}`)).map(logLine);
+  return [
+    [...new Set(data.notices)].map(note), lines.length ? element("pre", { "data-key": key }, lines) : note("No log lines."),
+    isHeld && element("p", { class: "warn", "data-key": "held" }, "This log is paused while its text is selected."),
+  ];
 }
 
 /** @type {(backups: Source) => Child} */
@@ -286,10 +296,10 @@ function runList(runs, output) {
     number, time(started), ended && result !== "skipped" && duration(ended - started), coloured(result), message,
     result !== "skipped" && button("Output", String(number) === setting("run"), { run: number }),
   ]);
-  return [
-    heading("Runs"), output && [note(`Output of run ${setting("run")}:`), logLines(output, "run")],
-    table(["Run", "Started", "Duration", "Result", "Message", ""], rows, "No runs yet."),
-  ];
+  const list = table(["Run", "Started", "Duration", "Result", "Message", ""], rows, "No runs yet.");
+  const chosen = [...list.querySelectorAll("tr")].find((row) => row.dataset.key === setting("run"));
+  if (output) chosen?.after(element("tr", { "data-key": "output" }, element("td", { colspan: 6, class: "output" }, logLines(output, "run"))));
+  return [heading("Runs"), list];
 }
 
 /** @type {(details: Record<string, any>, logs: Source, found: Source, history: Source, backups: Source, output?: Source) => Child} */
@@ -345,7 +355,7 @@ function jobsView(jobs) {
 /** @type {(volumes: {copies: Record<string, any>[], waiting: {name: string, volume: string, reason: string}[]}) => Child} */
 function volumesView({ copies, waiting }) {
   const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", coloured("down")]], coloured(copy.status),
-    copy.users.join(", "), copy.inUse ? "in use" : time(copy.lastUse ?? 0)]);
+    copy.users.join(", "), copy.inUse && copy.nodeDown ? "unknown" : copy.inUse ? "in use" : time(copy.lastUse ?? 0)]);
   return [
     waiting.length > 0 && [heading("Waiting for a volume"),
       table(["Task", "Volume", "Reason"], waiting.map(({ name, volume, reason }) => [name, volume, reason]), "")],
@@ -364,11 +374,12 @@ function eventsView(events, { data }) {
     return { ...event, name: named(name), details: named(pairs(rest)) };
   }).filter(({ type, action, name, by, details }) => [type, action, name, by, details].some(matches));
 
-  const first = page * EVENTS_PER_PAGE;
+  const shown = Math.min(page, Math.max(0, Math.ceil(found.length / EVENTS_PER_PAGE) - 1));
+  const first = shown * EVENTS_PER_PAGE;
   const rows = found.slice(first, first + EVENTS_PER_PAGE).map(({ at, type, action, name, by, details }) =>
     [time(at), type, TONES[action] ? coloured(action) : action, name, by, details]);
   const pager = element("p", { id: "pager" }, `${first + 1}\u2013${first + rows.length} of ${found.length} `,
-    button("Newer", first === 0, { page: page - 1 }), button("Older", first + rows.length >= found.length, { page: page + 1 }));
+    button("Newer", first === 0, { page: shown - 1 }), button("Older", first + rows.length >= found.length, { page: shown + 1 }));
   const empty = events.length ? "Nothing matches the filter." : "No events.";
   const limit = pagedEvents.length >= MAX_EVENTS ? `These are the last ${MAX_EVENTS} events.` : "These events go back at most a day from the dashboard's start.";
   return [

@@ -135,7 +135,7 @@ impl RecentEvents {
                 .into_iter()
                 .filter_map(|event| Event::try_from(event).ok())
             {
-                if (event.kind, event.action) == (EventKind::Node, Action::Remove) {
+                if (event.kind, event.action) == (EventKind::Node, Action::Leave) {
                     let name = event.attributes.to_map().remove("name").unwrap_or_default();
                     state.removed_nodes.push((event.at.unix_millis(), name));
                 }

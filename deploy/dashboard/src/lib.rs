@@ -145,7 +145,7 @@ impl Site {
     async fn leader(&self) -> Response<Full<Bytes>> {
         let read = self.client.once().query(skep_client::rpc::GET_ENCRYPTION);
         let error = match tokio::time::timeout(LEADER_TIMEOUT, read).await {
-            Ok(Err(error)) if error.is_transient() => format!("Cannot read the cluster: {error}"),
+            Ok(Err(error)) if error.is_transient() => unreadable(&error.into()),
             Ok(_) => return response(StatusCode::OK, "application/json", "true"),
             Err(_) => "No quorum, or no connection to the managers: no leader responds".to_owned(),
         };
@@ -197,11 +197,7 @@ impl Site {
             {
                 response(StatusCode::NOT_FOUND, TEXT, error.to_string())
             }
-            Ok(Err(error)) => response(
-                StatusCode::BAD_GATEWAY,
-                TEXT,
-                format!("Cannot read the cluster: {error:#}"),
-            ),
+            Ok(Err(error)) => response(StatusCode::BAD_GATEWAY, TEXT, unreadable(&error)),
             Err(_) => response(
                 StatusCode::GATEWAY_TIMEOUT,
                 TEXT,
@@ -209,6 +205,11 @@ impl Site {
             ),
         }
     }
+}
+
+fn unreadable(error: &anyhow::Error) -> String {
+    let cause = skep_proto::text::without_error_numbers(&format!("{error:#}"));
+    format!("Cannot read the cluster, or reach its daemon: {cause}")
 }
 
 /// Returns the path after the token, or why the request is refused.

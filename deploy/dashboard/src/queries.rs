@@ -12,7 +12,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::spec::STACK_LABEL;
-use skep_proto::task::{Task, TaskState};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::wire;
 
 use crate::{settings, views};
@@ -87,7 +87,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
     let mut statuses = statuses.unwrap_or_default();
     let nodes: Result<Vec<_>> = nodes?.nodes.into_iter().map(node).collect();
     let services = services?.services.into_iter().map(|entry| {
-        let counts = (entry.running, entry.desired);
+        let counts = (entry.running, entry.desired, entry.completed);
         let mut service = summary(&query::service_of(entry)?, counts);
         service.status = statuses.remove(&service.id);
         Ok(service)
@@ -97,7 +97,7 @@ pub(crate) async fn overview(client: &Client) -> Result<Value> {
         let task: Task = wire::message(entry.task, "task")?;
         Ok(views::LiveTask {
             service: task.service.to_string(),
-            slot: task.slot.to_string(),
+            slot: slot_text(task.slot),
             node: task.node.map(|node| node.to_string()),
             state: state_word(&task),
         })
@@ -138,7 +138,10 @@ fn node(entry: wire::NodeEntry) -> Result<views::Node> {
     })
 }
 
-fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service {
+fn summary(
+    service: &Service,
+    (running, desired, completed): (u32, u32, Option<u32>),
+) -> views::Service {
     let spec = &service.spec;
     let ports = service
         .ports
@@ -152,6 +155,7 @@ fn summary(service: &Service, (running, desired): (u32, u32)) -> views::Service 
         image: spec.task.container.image.name.clone(),
         running,
         desired,
+        completed: completed.filter(|_| !spec.is_scheduled()),
         stack: spec.labels.get(STACK_LABEL).cloned(),
         status: None,
         update: service
@@ -183,7 +187,7 @@ pub(crate) async fn usage(client: &Client) -> Result<Value> {
 /// One service with its rollout, revisions and tasks.
 pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
     let entry = query::service_entry(client, reference).await?;
-    let counts = (entry.running, entry.desired);
+    let counts = (entry.running, entry.desired, entry.completed);
     let service = query::service_of(entry)?;
     let request = wire::ListTasksRequest {
         services: vec![service.id.to_string()],
@@ -301,7 +305,7 @@ fn task_row(task: &Task, node: &str, nodes: &BTreeMap<NodeId, NodeState>) -> vie
         .node
         .is_some_and(|id| nodes.get(&id).is_none_or(|state| *state == NodeState::Down));
     views::Task {
-        slot: task.slot.to_string(),
+        slot: slot_text(task.slot),
         node: node.to_owned(),
         revision: task.template,
         at: task.status.at.unix_millis(),
@@ -324,6 +328,14 @@ fn state_word(task: &Task) -> String {
     }
 }
 
+/// The slot of a global task is the ID of its node, whose name is shown beside it.
+fn slot_text(slot: Slot) -> String {
+    match slot {
+        Slot::Replica(number) => number.to_string(),
+        Slot::Node(_) => "global".to_owned(),
+    }
+}
+
 fn error_or(task: &Task, other: &str) -> String {
     let error = task.status.error.as_str();
     if error.is_empty() { other } else { error }.to_owned()
@@ -337,7 +349,7 @@ async fn why(client: &Client, task: &Task) -> Option<views::Pending> {
     };
     let why = client.once().call(rpc::WHY_TASK, &request).await.ok()?;
     Some(views::Pending {
-        slot: task.slot.to_string(),
+        slot: slot_text(task.slot),
         reason: error_or(task, &why.reason),
         changes: why.changes,
     })

@@ -90,6 +90,8 @@ pub struct Service {
     pub image: String,
     pub running: u32,
     pub desired: u32,
+    /// The tasks of a job without a schedule that have succeeded.
+    pub completed: Option<u32>,
     pub stack: Option<String>,
     /// The name of its worst problem, or a word such as `running`. Only in the overview.
     pub status: Option<String>,

@@ -27,7 +27,7 @@ const READ_LEASE: Duration = Duration::from_millis(20);
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     /// No leader confirmed its quorum in time.
-    #[error("no leader with a majority answered within {0:?}: the local state could be stale")]
+    #[error("no leader with a majority answered within {:.1}s: the local state could be stale", .0.as_secs_f64())]
     NoQuorum(Duration),
     /// Raft has stopped on this manager.
     #[error("raft has stopped on this manager: {0}")]
