@@ -15,6 +15,7 @@ use skep_proto::wire::node_backups_server::NodeBackupsServer;
 use skep_proto::wire::node_history_server::NodeHistoryServer;
 use skep_proto::wire::node_images_server::NodeImagesServer;
 use skep_proto::wire::node_proxy_server::NodeProxyServer;
+use skep_proto::wire::node_standby_copies_server::NodeStandbyCopiesServer;
 use skep_proto::wire::node_tasks_server::NodeTasksServer;
 use skep_proto::wire::node_volumes_server::NodeVolumesServer;
 use skep_proto::wire::streams_server::StreamsServer;
@@ -61,6 +62,7 @@ pub fn node_routes(
     let copies = NodeVolumesServer::new(worker.volume_transfer());
     let witness = WitnessServer::new(worker.witness());
     let pulls = NodeImagesServer::new(worker.image_pulls());
+    let standby = NodeStandbyCopiesServer::new(worker.standby_copy_service(backups.clone()));
     let backups = NodeBackupsServer::new(worker.backup_service(backups.clone()))
         .max_decoding_message_size(skep_proto::backup::MAX_STATE_BYTES);
     match manager {
@@ -70,6 +72,7 @@ pub fn node_routes(
             let routes = routes.add_service(manager.for_nodes(incoming));
             let routes = routes.add_service(manager.for_nodes(witness));
             let routes = routes.add_service(manager.for_managers(copies));
+            let routes = routes.add_service(manager.for_managers(standby));
             let routes = routes.add_service(manager.for_managers(pulls));
             let routes = routes.add_service(manager.for_managers(backups));
             let routes = routes.add_service(manager.for_managers(proxy));
@@ -82,6 +85,7 @@ pub fn node_routes(
             .add_service(InterceptedService::new(incoming, nodes_only))
             .add_service(InterceptedService::new(witness, nodes_only))
             .add_service(InterceptedService::new(copies, nodes_only))
+            .add_service(InterceptedService::new(standby, managers_only))
             .add_service(InterceptedService::new(pulls, nodes_only))
             .add_service(InterceptedService::new(backups, managers_only))
             .add_service(InterceptedService::new(proxy, managers_only))

@@ -24,7 +24,8 @@ use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, Unresp
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
-    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, VolumeRequest,
+    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, StandbyOutput,
+    StandbyStep, VolumeRequest,
 };
 pub(crate) use calls::{Calls, Progress};
 

@@ -21,6 +21,7 @@ mod routes;
 mod services;
 mod sites;
 mod slots;
+mod standby;
 #[cfg(test)]
 pub(crate) mod tests;
 

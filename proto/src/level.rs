@@ -15,6 +15,8 @@ pub const KNOWN: u32 = 10;
 pub enum Feature {
     /// The node of a slot's data is recorded for every kind of mount.
     SlotData,
+    /// A second node keeps a copy of a service's volumes.
+    Standby,
     /// A cluster that was rebuilt from backups only reads their repository.
     BackupTakeover,
     /// The leader carries out the release of a stack.
@@ -52,6 +54,7 @@ impl Feature {
     const fn name(self) -> &'static str {
         match self {
             Self::SlotData => "recording the data of bind mounts and anonymous volumes",
+            Self::Standby => "a standby copy",
             Self::BackupTakeover => "taking over a backup repository",
             Self::Releases => "deploying a stack",
             Self::Rollbacks => "this rollback",

@@ -9,6 +9,7 @@ mod placement;
 mod routing;
 mod schedule;
 pub mod secret_env;
+mod standby;
 mod writers;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub use labels::{ServiceLabels, ServiceOptions};
 pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
 pub use routing::{ROUTE, RoutingOptions};
 pub use schedule::Schedule;
+pub use standby::{STANDBY, STANDBY_FAILOVER, StandbyOptions};
 pub use writers::{VOLUME_WRITERS, VolumeWriters};
 
 /// The value of a flag or key that removes the label.
@@ -64,6 +66,8 @@ enum Group {
     Schedule,
     /// A service with a route.
     Routing,
+    /// A service with a standby copy.
+    Standby,
 }
 
 /// The option whose value is a [`VolumeLoss`].
@@ -84,6 +88,8 @@ pub const ON_VOLUME_LOSS: ServiceOption = ServiceOption {
 pub const ALL: &[ServiceOption] = &[
     ON_VOLUME_LOSS,
     VOLUME_WRITERS,
+    STANDBY,
+    STANDBY_FAILOVER,
     AFFINITY,
     placement::PRIORITY,
     placement::PREEMPT,
@@ -155,6 +161,9 @@ impl ServiceOption {
         self.check(value)?;
         if self.group == Group::Backup {
             return backup::check(spec, self);
+        }
+        if self.group == Group::Standby {
+            return standby::obstacle(spec, self).map_or(Ok(()), |reason| Err(reason.to_owned()));
         }
 
         let is = |other: Self| self.label == other.label;

@@ -1,9 +1,9 @@
 //! Backups with the real restic: the commands, the proofs with databases, and faults at each step.
 
-mod databases;
+pub(crate) mod databases;
 mod faults;
 mod harmless;
 mod proofs;
-mod site;
+pub(crate) mod site;
 mod whole;
 mod workflow;

@@ -8,4 +8,5 @@ pub mod ownership;
 pub mod plugins;
 pub mod shared_disk;
 mod stack_data;
+mod standby;
 pub mod writers;

@@ -58,6 +58,7 @@ mod seeds;
 mod shutdowns;
 mod silent;
 mod stacks;
+mod standby;
 mod stateful;
 mod stops;
 mod task_reuse;

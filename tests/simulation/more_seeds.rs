@@ -12,6 +12,7 @@ use crate::routes::check_routes;
 use crate::schedules::{self, check_schedules};
 use crate::seeds::Seeds;
 use crate::stacks::{self, check_stacks};
+use crate::standby::{self, check_standby};
 use crate::stops::check_stops;
 use crate::{
     ALL_SEEDS_WITH_VOLUMES, SEEDS, SEEDS_WITH_FILES, check_worlds, check_worlds_with_files,
@@ -49,6 +50,7 @@ slow_tests! {
     planned_stops_up_to_24: check_stops(1..=24);
     encryption_up_to_60: check_encryption(encryption::SEEDS + 1..=60);
     backups_up_to_60: check_backups(backups::SEEDS + 1..=60);
+    standby_up_to_12: check_standby(standby::SEEDS + 1..=12);
     maintenance_up_to_60: check_maintenance(maintenance::SEEDS + 1..=60);
     stacks_up_to_60: check_stacks(stacks::SEEDS + 1..=60);
     pauses_up_to_60: check_pauses(pauses::SEEDS + 1..=60);

@@ -4,6 +4,7 @@
 //! VOLUMES/.backups/copies/SOURCE/                 the last capture of a volume or bind mount, and what restic would lose of it
 //! MOUNT/.skep-staging-NODE/SOURCE/                the same, on another file system that has reflinks
 //! VOLUMES/.backups/staging/SERVICE/SOURCE         a link to each of those that a service uses
+//! VOLUMES/.backups/standby/SET/VOLUME/            the last capture for a standby copy
 //! VOLUMES/.backups/restores/ID/                   the new copies of a restore, until they are installed
 //! VOLUMES/.backups/restic/                        restic's cache and temporary files
 //! ```
@@ -28,6 +29,7 @@ mod restore;
 mod sandbox;
 mod snapshot;
 mod staging;
+mod standby;
 mod stream;
 
 use std::collections::BTreeMap;
@@ -38,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use skep_fs::disk_space::{self, HumanBytes};
+use skep_fs::disk_space;
 use skep_fs::tree;
 use skep_proto::backup;
 use skep_proto::wire;
@@ -48,6 +50,7 @@ use tonic::Status;
 
 use crate::cluster::images::ClusterImages;
 use crate::standalone::Standalone;
+use crate::volumes::transfer::mirror;
 use crate::volumes::{VolumeError, Volumes};
 use activity::Activity;
 use capture::{Capture, Staging};
@@ -56,8 +59,6 @@ pub(crate) use restore::Restore;
 pub use sandbox::{RESTIC_SUBCOMMAND, restic_main};
 use staging::{Directories, Links};
 
-/// A copy leaves a twentieth of its file system free for the services, but no more than this.
-const MAX_RESERVE_BYTES: u64 = 1 << 30;
 /// A capture counts no step while it measures or describes a tree, which may have millions of files.
 const MAX_CAPTURE_STALL: Duration = Duration::from_secs(900);
 
@@ -131,6 +132,7 @@ struct Inner {
     /// Read-locked while restic may hold a lock of the repository in this node's name.
     locking: RwLock<()>,
     reading: reading::Reading,
+    standby: standby::Stagings,
 }
 
 impl Backups {
@@ -145,12 +147,14 @@ impl Backups {
             restores: parking_lot::Mutex::default(),
             locking: RwLock::default(),
             reading: reading::Reading::default(),
+            standby: standby::Stagings::default(),
         }))
     }
 
     /// Removes the staging copies and restic's cache, when the node has left its cluster.
     pub async fn clear(&self) {
         *self.0.staging.lock().await = Staging::default();
+        self.0.standby.lock().clear();
         let mut paths = Vec::from_iter(Links::of(self).copies());
         paths.retain(|copy| !copy.starts_with(self.directory()));
         let (directory, gone) = (self.directory(), self.0.volumes.temporary_path());
@@ -346,18 +350,11 @@ fn remove(path: &Path) -> Result<(), BackupError> {
 
 /// Fails unless `bytes` more fit into the file system of `directory`, with some left for the services.
 fn check_space(directory: &Path, bytes: u64, purpose: &str) -> Result<(), BackupError> {
-    let about = rustix::fs::statvfs(directory)
-        .map_err(|errno| BackupError::files("examine", directory, &errno.into()))?;
-    let [free, total] =
-        [about.f_bavail, about.f_blocks].map(|blocks| blocks.saturating_mul(about.f_frsize));
-    let needed = bytes.saturating_add((total / 20).min(MAX_RESERVE_BYTES));
-    if free >= needed {
-        return Ok(());
-    }
-    Err(BackupError::Refused(format!(
-        "not enough space for {purpose} in {}: it needs {}, with a reserve for the services; free disk space, for example \
-         with: skep image prune",
-        disk_space::path_with_free_space(directory),
-        HumanBytes(needed)
-    )))
+    mirror::check_space(directory, bytes, purpose).map_err(|error| {
+        if disk_space::is_full(error.kind()) {
+            BackupError::Refused(error.to_string())
+        } else {
+            BackupError::files("examine", directory, &error)
+        }
+    })
 }

@@ -8,6 +8,7 @@ mod halt;
 mod image_pulls;
 mod log_retention;
 mod problems;
+mod standby_copies;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

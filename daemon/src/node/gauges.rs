@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use skep_manager::plan::{service_summary, volumes};
+use skep_manager::plan::{service_summary, standby, volumes};
 use skep_manager::routes::{certificates, served};
 use skep_manager::state::{Job, State};
 use skep_proto::host_problem::HostProblem;
@@ -103,6 +103,7 @@ impl Node {
             service_gauges(&manager.state(), take);
             certificate_gauges(&manager.state(), take);
             backup_gauges(&manager.state(), take);
+            standby_gauges(&manager.state(), take);
         }
     }
 }
@@ -224,6 +225,21 @@ fn service_gauges(state: &State, take: &mut GaugeSink<'_>) {
         "job_next_run_timestamp_seconds",
         "When the scheduled job runs next; absent while it is suspended",
         times(|it| it.next),
+    );
+}
+
+fn standby_gauges(state: &State, take: &mut GaugeSink<'_>) {
+    let samples = standby::capture_times(state).map(|(volume, node, time)| {
+        let seconds = time.unwrap_or_default().unix_millis() / 1000;
+        (
+            vec![("volume", volume.to_owned()), ("standby_node", node)],
+            number(seconds),
+        )
+    });
+    take(
+        "standby_capture_timestamp_seconds",
+        "The standby copy of the volume has all writes before this time; 0 until its first refresh has ended",
+        samples.collect(),
     );
 }
 

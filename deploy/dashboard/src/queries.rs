@@ -422,7 +422,7 @@ fn volume_rows(listed: &wire::ListCopiesResponse) -> views::Volumes {
             .to_lowercase(),
         users: copy.users.iter().map(|user| user.name.clone()).collect(),
         in_use: copy.in_use,
-        last_use: copy.last_use_ms,
+        last_use: copy.last_use_ms.or(copy.captured_ms),
     });
     let waiting = listed.waiting.iter();
     let waiting = waiting.map(|wait| views::VolumeWait {

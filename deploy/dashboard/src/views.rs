@@ -224,6 +224,7 @@ pub struct VolumeCopy {
     pub status: String,
     pub users: Vec<String>,
     pub in_use: bool,
+    /// Of a standby copy, the time of its data.
     pub last_use: Option<u64>,
 }
 

@@ -9,7 +9,7 @@ use skep_proto::node::{Availability, Node};
 use tonic::Status;
 
 use super::Control;
-use crate::plan::costs::Effect;
+use crate::plan::costs::{Effect, Kind};
 use crate::rpc::resolve;
 use crate::state::{Answer, Change, State, Stop};
 
@@ -52,7 +52,16 @@ impl Control {
     /// Refuses a drain that would wait until the user acts, or leave data behind. The drain itself waits for jobs.
     fn check_drain(&self, state: &State, node: &Node) -> Result<(), Status> {
         let costs = self.costs(state, node.id, Stop::Drain, &BTreeSet::new());
-        match costs.iter().find(|cost| cost.effect == Effect::Refuse) {
+        // The node still takes tasks during a switch, so one that fails leaves its service running.
+        let switch = || costs.iter().find(|cost| cost.kind == Kind::Standby);
+        let refusal = costs.iter().find(|cost| cost.effect == Effect::Refuse);
+        match refusal.or_else(switch) {
+            Some(cost) if cost.effect == Effect::Moving => {
+                Err(Status::failed_precondition(format!(
+                    "cannot drain node {0} before {1}; run: skep node drain {0}",
+                    node.description.hostname, cost.text
+                )))
+            }
             Some(cost) => Err(Status::failed_precondition(format!(
                 "cannot drain node {}: {}",
                 node.description.hostname,

@@ -269,6 +269,7 @@ fn show(costs: Vec<Cost>) -> Vec<wire::StopCost> {
             effect: effect.into(),
             text: cost.text,
             advice: cost.advice.to_owned(),
+            volume: (cost.volume.filter(|_| cost.kind == Kind::Standby)).unwrap_or_default(),
         }
     });
     shown.collect()

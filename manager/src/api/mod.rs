@@ -193,6 +193,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Backups/GetRepositoryCheck", Permission::Read),
     ("/skep.v2.ClusterVolumes/ListCopies", Permission::Read),
     ("/skep.v2.ClusterVolumes/UseCopy", Permission::Admin),
+    ("/skep.v2.ClusterVolumes/PromoteStandby", Permission::Admin),
     ("/skep.v2.ClusterVolumes/RemoveCopy", Permission::Admin),
     ("/skep.v2.ClusterVolumes/SetVolumeLoss", Permission::Admin),
     ("/skep.v2.Encryption/GetEncryption", Permission::Read),

@@ -121,6 +121,29 @@ fn checked(state: &State, spec: &ServiceSpec) -> Result<(), Status> {
     Ok(())
 }
 
+/// Unlike other options, these are also checked if they stay: a change to the rest of the spec must not end their protection.
+fn check_standby(
+    state: &State,
+    spec: &ServiceSpec,
+    old: Option<&ServiceSpec>,
+    refused: impl Fn(&option::ServiceOption, String) -> Status,
+) -> Result<(), Status> {
+    for option in [option::STANDBY, option::STANDBY_FAILOVER] {
+        let before = old.filter(|old| old.labels.contains_key(option.label));
+        if before.is_none()
+            && spec.labels.contains_key(option.label)
+            && !state.has(Feature::Standby)
+        {
+            let text = UpgradeNeeded(Feature::Standby).to_string();
+            return Err(Status::failed_precondition(text));
+        }
+        if before.is_some_and(|old| option.check_in(old).is_ok()) {
+            option.check_in(spec).map_err(|why| refused(&option, why))?;
+        }
+    }
+    Ok(())
+}
+
 /// Validates a spec that may replace `old`, returning the first error. Does not check that the name is unique.
 pub(super) fn validate_spec(
     state: &State,
@@ -148,6 +171,7 @@ pub(super) fn validate_spec(
     for (option, _) in option::changed(&spec.labels, old.map(|old| &*old.labels)) {
         option.check_in(spec).map_err(|why| refused(option, why))?;
     }
+    check_standby(state, spec, old, refused)?;
     if let Some(why) = super::labels::without_effect(spec, old) {
         return Err(Status::invalid_argument(format!(
             "service {:?}: {why}",

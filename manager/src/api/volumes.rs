@@ -5,19 +5,21 @@ pub(crate) mod list;
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::wire;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_users_server::VolumeUsers;
+use skep_proto::wire::{self, WireId};
 use skep_proto::{channel, validate};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
 use crate::plan::level;
-use crate::plan::volumes;
+use crate::plan::{standby, volumes};
+use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
-use crate::state::{Answer, State, VolumeOperation};
+use crate::state::{Answer, Standby, StandbyPhase, State, VolumeOperation};
 use crate::volumes::calls::{VolumeCalls, in_time};
 use crate::volumes::choice::{self, Choice};
 use crate::volumes::moves;
@@ -44,6 +46,15 @@ impl ClusterVolumes for Control {
         request: Request<wire::UseCopyRequest>,
     ) -> RpcResult<wire::UseCopyResponse> {
         retry_on_conflict(|| self.choose_copy(request.get_ref()))
+            .await
+            .map(Response::new)
+    }
+
+    async fn promote_standby(
+        &self,
+        request: Request<wire::PromoteStandbyRequest>,
+    ) -> RpcResult<wire::PromoteStandbyResponse> {
+        retry_on_conflict(|| self.promote(request.get_ref()))
             .await
             .map(Response::new)
     }
@@ -131,6 +142,56 @@ impl Control {
         let state = self.read().await?;
         level::check(&state).map_err(|pending| Status::unavailable(pending.to_string()))?;
         Ok(state)
+    }
+
+    async fn promote(
+        &self,
+        message: &wire::PromoteStandbyRequest,
+    ) -> Result<wire::PromoteStandbyResponse, Status> {
+        let state = self.read_volumes().await?;
+        let id = request_id(&message.request)?;
+        let name = &message.name;
+        check_name(name)?;
+        if !state.has(Feature::Standby) {
+            let text = UpgradeNeeded(Feature::Standby).to_string();
+            return Err(Status::failed_precondition(text));
+        }
+
+        let now = self.store.now();
+        let response = |node: NodeId, copy: Option<&Standby>| {
+            let gap = copy.and_then(|copy| standby::gap(&state, copy, now, wall_time()));
+            wire::PromoteStandbyResponse {
+                node: state.host(node),
+                node_id: node.to_bytes(),
+                source: copy.map(|copy| state.host(copy.source)).unwrap_or_default(),
+                volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
+                captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
+                gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+            }
+        };
+        // A repeated command waits for the same promotion.
+        let promoting = state
+            .standbys()
+            .find(|copy| copy.phase == StandbyPhase::Promoting && copy.has(name));
+        if let Some(copy) = promoting {
+            return Ok(response(copy.node, Some(copy)));
+        }
+        if let Some(Answer::Node(node)) = state.answered(id).map(|request| &request.answer) {
+            return Ok(response(*node, None));
+        }
+
+        let copy = standby::promotable(&state, name).map_err(|reason| {
+            Status::failed_precondition(format!("cannot promote volume {name}: {reason}"))
+        })?;
+        let entry = standby::promotion(&state, copy, now);
+        self.commit_with(
+            id,
+            Answer::Node(copy.node),
+            entry.entry.changes,
+            entry.operations,
+        )
+        .await?;
+        Ok(response(copy.node, Some(copy)))
     }
 
     async fn choose_copy(

@@ -16,7 +16,7 @@ use skep_proto::volume_move::VolumeMove;
 
 use super::{BackupCall, BackupOutput};
 use crate::plan::Pull;
-use crate::state::{CopyReport, Issued};
+use crate::state::{CopyReport, Issued, StandbyCapture};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// For calls that cost a registry's quota, or much of the leader's time.
@@ -27,6 +27,10 @@ const WEBHOOK_RETRIES: Backoff = Backoff::new(SECOND, Duration::from_secs(60));
 const CLEAN_UP_INTERVAL: Duration = Duration::from_secs(30);
 /// Attempts to clean up after a failed move that follow each other quickly: an incomplete copy may have filled a disk.
 const URGENT_CLEAN_UPS: u32 = 6;
+/// The pause after a refresh of a standby copy is at least this many times its freeze, which so takes under 5 % of the time.
+const PAUSES_PER_FREEZE: u32 = 20;
+/// A refresh that fails may have frozen the service.
+const REFRESH_RETRIES: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// A node measures for half a second, so a sample is taken every 5 s.
 const SAMPLE_PAUSE: Duration = Duration::from_millis(4500);
 
@@ -41,6 +45,8 @@ pub enum Call {
     Volumes(NodeId, VolumeRequest),
     /// Carries out one step of a volume move.
     Move(VolumeMove, MoveStep),
+    /// Carries out one step for the standby copy with this ID.
+    Standby(u64, StandbyStep),
     /// Keeps the table for the proxies up to date. It never returns.
     BuildProxyTable,
     /// Sends that table to a node and collects the reports of its proxy, until the node fails to respond.
@@ -79,6 +85,7 @@ pub enum CallId {
     CopyImage(Digest, NodeId),
     Volumes(NodeId),
     Move(u64, MoveStep),
+    Standby(u64, StandbyStep),
     BuildProxyTable,
     SyncProxy(NodeId),
     Certificate(String),
@@ -128,6 +135,32 @@ pub enum MoveStep {
     CleanUp,
 }
 
+/// A step for a standby copy that its nodes carry out.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum StandbyStep {
+    /// Makes the copy equal to a new capture, at this interval.
+    Refresh(Duration),
+    /// Turns a promoted copy into volumes.
+    Install,
+    /// Removes the copy if the source still has its data, and otherwise keeps it as outdated volumes.
+    CleanUp,
+}
+
+/// How a [`StandbyStep`] has ended.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum StandbyOutput {
+    /// The copy has this capture, for which the containers were frozen for this long.
+    Refreshed(StandbyCapture, Duration),
+    /// The source has other data under these names now, so nothing was sent.
+    Replaced,
+    /// The copy's node lacks the space, as this message says.
+    Full(String),
+    /// Whether the node had the copy to install.
+    Installed(bool),
+    /// Nothing is left on its nodes.
+    CleanedUp,
+}
+
 /// What a call returns.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Output {
@@ -141,6 +174,8 @@ pub enum Output {
     PhaseDone,
     /// The nodes of an ended move have cleaned up. The source still keeps these volumes as old copies.
     CleanedUp(Vec<String>),
+    /// The end of a step for a standby copy.
+    Standby(StandbyOutput),
     /// The end of an attempt. A failure is recorded and not retried, because the log holds the back-off.
     Certificate(Result<Issued, OrderError>),
     /// The hosts whose certificates the CA wants renewed now, each with the expiry of that certificate.
@@ -227,6 +262,7 @@ impl Call {
             Self::CopyImage(image, node) => CallId::CopyImage(*image, *node),
             Self::Volumes(node, _) => CallId::Volumes(*node),
             Self::Move(record, step) => CallId::Move(record.id, *step),
+            Self::Standby(id, step) => CallId::Standby(*id, *step),
             Self::BuildProxyTable => CallId::BuildProxyTable,
             Self::SyncProxy(node) => CallId::SyncProxy(*node),
             Self::Certificate(host, _) => CallId::Certificate(host.clone()),
@@ -264,6 +300,12 @@ impl Call {
             Self::Move(_, MoveStep::CleanUp) if failures > URGENT_CLEAN_UPS => CLEAN_UP_INTERVAL,
             Self::Move(_, MoveStep::Retire) => CLEAN_UP_INTERVAL,
             Self::Move(..) => SECOND * 2,
+            Self::Standby(_, StandbyStep::Refresh(_)) => {
+                REFRESH_RETRIES.doubled(failures.saturating_sub(1))
+            }
+            Self::Standby(_, StandbyStep::CleanUp) => {
+                SLOW_RETRIES.doubled(failures.saturating_sub(1))
+            }
             Self::SyncProxy(_) => SECOND / 2,
             Self::Backup { call, .. } => call.retry_after(failures),
             Self::Notify(..) => WEBHOOK_RETRIES.doubled(failures.saturating_sub(1)),
@@ -290,6 +332,13 @@ impl Call {
                 _ => Some(Duration::ZERO),
             },
             Self::Volumes(..) => Some(Duration::ZERO),
+            Self::Standby(_, StandbyStep::Refresh(interval)) => Some(match output {
+                Output::Standby(StandbyOutput::Refreshed(_, freeze)) => {
+                    freeze.saturating_mul(PAUSES_PER_FREEZE).max(*interval)
+                }
+                _ => CLEAN_UP_INTERVAL.max(*interval),
+            }),
+            Self::Standby(..) => Some(CLEAN_UP_INTERVAL),
             Self::Notify(..) | Self::Backup { .. } => None,
             Self::Ping(_, interval) => Some(*interval),
             Self::CheckRenewals => Some(SECOND),
@@ -312,6 +361,9 @@ impl fmt::Display for Call {
                 let volumes = record.volumes.join(", ");
                 write!(f, "carry out the step {step:?} of the move of {volumes}")
             }
+            Self::Standby(id, StandbyStep::Refresh(_)) => write!(f, "refresh standby copy {id}"),
+            Self::Standby(id, StandbyStep::Install) => write!(f, "install standby copy {id}"),
+            Self::Standby(id, StandbyStep::CleanUp) => write!(f, "remove standby copy {id}"),
             Self::BuildProxyTable => f.write_str("build the table of the proxies"),
             Self::SyncProxy(node) => write!(f, "update the proxy on node {node}"),
             Self::Certificate(host, _) => write!(f, "get a certificate for {host}"),

@@ -101,6 +101,7 @@ fn refuses(cost: &Cost) -> bool {
         | Kind::Fencing
         | Kind::Volume
         | Kind::Data
+        | Kind::Standby
         | Kind::Container
         | Kind::Image => false,
     }

@@ -66,7 +66,13 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
         crate::jobs::runs::decide(state, observed, &mut decisions);
     }
     backups::decide(state, observed, may_scan, &mut decisions);
-    volumes::decide(state, observed, &mut memory.volumes, &mut decisions);
+    volumes::decide(
+        state,
+        observed,
+        may_scan,
+        &mut memory.volumes,
+        &mut decisions,
+    );
     routes::decide(state, observed, &mut memory.routes, &mut decisions);
     notify::decide(state, observed, &mut memory.notify, &mut decisions);
     images::decide(

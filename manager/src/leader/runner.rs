@@ -28,6 +28,7 @@ use crate::scaling::calls::ScalingCalls;
 use crate::state::{Change, Entry, Operation, Outcome, State};
 use crate::streams::NodeChannels;
 use crate::volumes::calls::VolumeCalls;
+use crate::volumes::calls::standby::StandbyCalls;
 use crate::volumes::moves::calls::MoveCalls;
 
 /// Maximum sleep. Only a safety net: every reason to decide again wakes the loop.
@@ -223,6 +224,7 @@ struct Callers {
     images: ImageCalls,
     volumes: VolumeCalls,
     moves: MoveCalls,
+    standbys: StandbyCalls,
     routes: RouteCalls,
     scaling: ScalingCalls,
     webhooks: WebhookCalls,
@@ -241,6 +243,7 @@ impl Callers {
             images: ImageCalls::new(store(), nodes(), live.image_copies().clone()),
             volumes: VolumeCalls::new(store(), nodes()),
             moves: MoveCalls::new(store(), nodes(), live.transfers().clone()),
+            standbys: StandbyCalls::new(store(), nodes()),
             routes: RouteCalls::new(store(), nodes(), live.proxies().clone()),
             scaling: ScalingCalls::new(store(), nodes()),
             webhooks: WebhookCalls::new(store(), monitor.deliveries.clone()),
@@ -254,6 +257,7 @@ impl Callers {
             Call::CopyImage(image, node) => Box::pin(self.images.copy(*image, *node)).await,
             Call::Volumes(node, request) => Box::pin(self.volumes.serve(*node, request)).await,
             Call::Move(record, step) => Box::pin(self.moves.perform(record, *step)).await,
+            Call::Standby(id, step) => Box::pin(self.standbys.perform(*id, *step)).await,
             Call::BuildProxyTable => Box::pin(self.routes.build_table()).await,
             Call::SyncProxy(node) => Box::pin(self.routes.sync_proxy(*node)).await,
             Call::Certificate(host, issuer) => Box::pin(self.routes.issue(host, issuer)).await,

@@ -4,6 +4,7 @@
 
 mod cluster;
 mod services;
+mod standby;
 mod tasks;
 
 use std::collections::BTreeSet;
@@ -39,7 +40,7 @@ pub(crate) struct Cost {
     /// How to avoid or accept it; may be empty.
     pub(crate) advice: &'static str,
     /// The named volume whose move would avoid it.
-    volume: Option<String>,
+    pub(crate) volume: Option<String>,
 }
 
 impl Cost {
@@ -79,6 +80,8 @@ pub(crate) enum Kind {
     Volume,
     /// A bind mount, an anonymous volume or the copy of a reader does.
     Data,
+    /// A service switches to its standby copy.
+    Standby,
     /// Standalone containers stop, or stay.
     Container,
     Image,
@@ -97,6 +100,7 @@ impl Kind {
             Self::Task => "task",
             Self::Volume => "volume",
             Self::Data => "data",
+            Self::Standby => "standby",
             Self::Container => "container",
             Self::Image => "image",
             Self::Transfer => "transfer",
@@ -158,6 +162,9 @@ pub(crate) fn with_images(
         review.silent_peers();
         review.idle_volumes();
         review.images();
+    }
+    if matches!(stop, Stop::Drain | Stop::Reboot | Stop::Removal) {
+        review.switches();
     }
     review.transfers();
     review.costs

@@ -54,6 +54,7 @@ pub(crate) mod scale_down;
 mod shutdown;
 pub(crate) mod silent_peers;
 mod spread;
+pub mod standby;
 pub(crate) mod stateful;
 pub(crate) mod stop;
 mod summary;

@@ -162,7 +162,7 @@ pub(super) fn home<'a>(
 }
 
 /// Returns when a task of this slot that ran on a down node is replaced. An update or a new slot waits as long.
-pub(super) fn awaited_until(
+pub(crate) fn awaited_until(
     state: &State,
     spec: &TaskSpec,
     task: &Task,

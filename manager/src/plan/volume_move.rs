@@ -3,17 +3,19 @@
 //! No task runs on either copy between the last transfer and the end of the move.
 
 pub(crate) mod placement;
+pub(crate) mod prepare;
 
 use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::NodeId;
 use skep_proto::task::{Task, TaskState};
+use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::draft::Draft;
-use super::orchestrate;
 use super::stop::{Conditions, Guard, Purpose};
+use super::{attempt, orchestrate};
 use crate::state::{Change, State, slot_volumes};
 
 use placement::awaited;
@@ -147,4 +149,52 @@ pub(crate) fn waiting<'a>(
     state
         .pending()
         .filter(move |task| awaited(state, task).is_some_and(|(it, _)| it.id == record.id))
+}
+
+/// Returns how many tasks of a finished move have not yet run on the target for the monitor time of their service.
+///
+/// # Errors
+/// Fails with the reason if one of them has failed on the target or cannot be placed there.
+pub fn starting(state: &State, record: &VolumeMove, now: ClusterTime) -> Result<usize, String> {
+    let mut count = 0usize;
+    let there = state
+        .tasks_on(record.to)
+        .filter(|it| it.created >= record.started && uses(state, it, record));
+    for task in waiting(state, record).chain(there) {
+        let found = state
+            .service(task.service)
+            .zip(state.template(task.service, task.template));
+        let Some((service, spec)) = found else {
+            continue;
+        };
+        let name = format!("{}.{}", service.spec.name, task.slot);
+        if task.node.is_none()
+            && let Some(Err(hold)) = place(state, service, spec, task)
+        {
+            return Err(format!("{name} cannot start: {}", hold.reason));
+        }
+        let failed = match task.status.state {
+            TaskState::Failed | TaskState::Rejected => true,
+            TaskState::Complete => !stopped_first(state, task),
+            _ => false,
+        };
+        if failed && !attempt::succeeded(state, service, task) {
+            return Err(format!("{name} {}", attempt::end_of(task)));
+        }
+        let running = state.times(task.id).running;
+        let stable = running.is_some_and(|at| now.since(at) >= attempt::monitor(service));
+        if task.desired <= TaskState::Running && !task.status.state.ended() && !stable {
+            if state.is_down(record.to) {
+                return Err("the node is down".to_owned());
+            }
+            count = count.saturating_add(1);
+        }
+    }
+    Ok(count)
+}
+
+/// Whether a task was told to stop before it ended, for example by an update.
+fn stopped_first(state: &State, task: &Task) -> bool {
+    let times = state.times(task.id);
+    times.stopping.is_some() && times.stopping < times.ended
 }

@@ -44,6 +44,8 @@ kinds! {
     CONTAINER_PAUSED = "container-paused",
     SERVICE_DOWN = "service-down",
     SERVICE_IMPAIRED = "service-impaired",
+    STANDBY_AVAILABLE = "standby-available",
+    STANDBY_STALE = "standby-stale",
     DATA_LEFT_BEHIND = "data-left-behind",
     VOLUME_WITHOUT_DATA = "volume-without-data",
     UPDATE_PAUSED = "update-paused",

@@ -97,6 +97,7 @@ impl<'a> Examiner<'a> {
             availability::examine(report, service, &slots);
         }
         super::data::examine(report, service, &slots);
+        super::standby::examine(report, service);
         super::rollbacks::examine(report, service);
         self.routes
             .examine_backends(report, service, has_exited(self.state, service, &slots));
@@ -312,7 +313,9 @@ fn first_command(changes: &[String]) -> Option<(String, String)> {
 }
 
 fn gives_up_data(arguments: &str) -> bool {
-    arguments.starts_with("volume use ") || arguments.contains("volume rm ")
+    arguments.starts_with("volume use ")
+        || arguments.starts_with("volume promote ")
+        || arguments.contains("volume rm ")
 }
 
 /// Reports a global service that should run on no node. It is only a warning, because that is also how to stop one.

@@ -4,6 +4,7 @@ mod access;
 mod availability;
 mod repository;
 mod silent_tasks;
+mod standby;
 pub(crate) mod world;
 
 use std::collections::BTreeSet;
@@ -635,6 +636,7 @@ fn cases() -> impl Iterator<Item = &'static Case> {
         .chain(availability::CASES)
         .chain(access::CASES)
         .chain(repository::CASES)
+        .chain(standby::CASES)
         .chain(OF_OTHER_OBJECTS);
     cases.chain(OF_ENCRYPTION)
 }

@@ -1,5 +1,7 @@
 //! The stored form of the records of volumes, and of the operations on them.
 
+mod standby;
+
 use std::sync::Arc;
 
 use skep_proto::ids::NodeId;
@@ -97,6 +99,12 @@ pub(super) fn write_operation(operation: &VolumeOperation) -> stored::VolumeOper
             users: Vec::new(),
             number: *number,
         }),
+        VolumeOperation::CreateStandby {
+            volumes,
+            source,
+            node,
+        } => Kind::Standby(standby::write_creation(volumes, *source, *node)),
+        VolumeOperation::Standby(id, change) => Kind::Standby(standby::write_change(*id, change)),
     };
     stored::VolumeOperation { kind: Some(kind) }
 }
@@ -154,6 +162,7 @@ pub(super) fn read_operation(from: stored::VolumeOperation) -> Result<VolumeOper
                 name: copy.name,
                 number: copy.number,
             },
+            Kind::Standby(operation) => standby::read_operation(operation)?,
         },
     )
 }
@@ -214,6 +223,7 @@ pub(super) fn write_settings(settings: &VolumeSettings) -> stored::VolumeSetting
             .iter()
             .map(|service| service.to_bytes())
             .collect(),
+        standbys: settings.standbys.values().map(standby::write).collect(),
     }
 }
 
@@ -224,7 +234,12 @@ pub(super) fn read_settings(from: &stored::VolumeSettings) -> Result<VolumeSetti
         .start_first_services
         .iter()
         .map(|service| id(service, "start_first_services"));
+    let standbys = from
+        .standbys
+        .iter()
+        .map(|record| Ok((record.id, standby::read(record.clone())?)));
     Ok(VolumeSettings {
+        standbys: standbys.collect::<Result<_, WireError>>()?,
         start_first_services: services.collect::<Result<_, _>>()?,
         on_loss: read_loss(from.on_loss)?,
         restore: from.restore_index.map(|index| Restore {

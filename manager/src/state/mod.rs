@@ -91,7 +91,10 @@ pub use stacks::StackChange;
 use tasks::{TaskEntry, TaskKey};
 pub use turns::Turn;
 pub(crate) use turns::{Stop, TurnPhase};
-pub use volumes::{CopyReport, VolumeOperation, VolumeUser};
+pub use volumes::{
+    CopyReport, Standby, StandbyCapture, StandbyChange, StandbyFailure, StandbyPhase,
+    VolumeOperation, VolumeUser,
+};
 pub use webhooks::WebhookChange;
 
 /// Maximum number of image names per worker, since every manager keeps them in memory.

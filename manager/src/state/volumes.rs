@@ -10,6 +10,7 @@ mod nodes;
 mod operations;
 mod restore;
 mod sources;
+mod standby;
 mod strays;
 mod tasks;
 mod writes;
@@ -32,6 +33,7 @@ use super::State;
 use crate::state::legacy::Release;
 use edit::VolumeEdit;
 pub use operations::{CopyReport, VolumeOperation};
+pub use standby::{Standby, StandbyCapture, StandbyChange, StandbyFailure, StandbyPhase};
 
 /// Bytes of a volume's name that start the name of a copy that is set aside. The rest of the 255 is for the suffix.
 const MAX_STEM: usize = 220;
@@ -170,6 +172,8 @@ pub(crate) struct VolumeSettings {
     pub(crate) restore: Option<Restore>,
     /// The services that had a start-first order when the cluster reached feature level 8. Only older logs need them.
     pub(crate) start_first_services: BTreeSet<ServiceId>,
+    /// By ID.
+    pub(crate) standbys: BTreeMap<u64, Standby>,
 }
 
 /// After a restore, the records may be older than what the nodes have.
@@ -538,6 +542,12 @@ impl State {
             && names.iter().any(|name| self.may_have_returned(name, node))
         {
             return Some("waiting for its node to report its copy of the volume");
+        }
+        if names
+            .iter()
+            .any(|name| self.promotion_into(node, name).is_some())
+        {
+            return Some("waiting for its node to install the standby copy of its volume");
         }
         self.awaits_set_aside(task)
             .then_some("waiting for its node to set an outdated copy of its volume aside")

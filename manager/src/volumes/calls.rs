@@ -1,5 +1,7 @@
 //! The calls that ask a node about its volumes, or have it rename one.
 
+pub(crate) mod standby;
+
 use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};

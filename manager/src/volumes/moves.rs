@@ -4,79 +4,31 @@
 
 pub(crate) mod calls;
 mod decide;
-mod prepare;
 
 use std::time::Duration;
 
 use skep_proto::node::NodeState;
-use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use crate::plan::attempt;
 use crate::plan::stop::Conditions;
-use crate::plan::volume_move::placement::{claims, lists, place};
+use crate::plan::volume_move::placement::{claims, lists};
+use crate::plan::volume_move::prepare::obstacle;
+pub use crate::plan::volume_move::prepare::{MoveRequest, next_to_drain, start};
+pub(crate) use crate::plan::volume_move::prepare::{plan_drain, prepare, replaced_by};
+pub use crate::plan::volume_move::starting;
 pub(crate) use crate::plan::volume_move::{
     all, find, forget_old_copies, holders, host, stop_delay,
 };
-use crate::plan::volume_move::{edited, forget_left_on, live_users, uses, waiting};
+use crate::plan::volume_move::{edited, forget_left_on, live_users, waiting};
 use crate::state::{Change, State, slot_volumes};
 pub(super) use decide::decide;
-pub use prepare::{MoveRequest, next_to_drain, start};
-pub(crate) use prepare::{plan_drain, prepare, replaced_by};
 
 /// How long the record of a failed move stays at least, so that its client learns the reason.
 const FAILURE_KEPT: Duration = Duration::from_secs(60);
 /// Maximum length in bytes of a stored error.
 const MAX_ERROR: usize = 512;
-
-/// Returns how many tasks of a finished move have not yet run on the target for the monitor time of their service.
-///
-/// # Errors
-/// Fails with the reason if one of them has failed on the target or cannot be placed there.
-pub fn starting(state: &State, record: &VolumeMove, now: ClusterTime) -> Result<usize, String> {
-    let mut count = 0usize;
-    let there = state
-        .tasks_on(record.to)
-        .filter(|it| it.created >= record.started && uses(state, it, record));
-    for task in waiting(state, record).chain(there) {
-        let found = state
-            .service(task.service)
-            .zip(state.template(task.service, task.template));
-        let Some((service, spec)) = found else {
-            continue;
-        };
-        let name = format!("{}.{}", service.spec.name, task.slot);
-        if task.node.is_none()
-            && let Some(Err(hold)) = place(state, service, spec, task)
-        {
-            return Err(format!("{name} cannot start: {}", hold.reason));
-        }
-        let failed = match task.status.state {
-            TaskState::Failed | TaskState::Rejected => true,
-            TaskState::Complete => !stopped_first(state, task),
-            _ => false,
-        };
-        if failed && !attempt::succeeded(state, service, task) {
-            return Err(format!("{name} {}", attempt::end_of(task)));
-        }
-        let running = state.times(task.id).running;
-        let stable = running.is_some_and(|at| now.since(at) >= attempt::monitor(service));
-        if task.desired <= TaskState::Running && !task.status.state.ended() && !stable {
-            if state.is_down(record.to) {
-                return Err("the node is down".to_owned());
-            }
-            count = count.saturating_add(1);
-        }
-    }
-    Ok(count)
-}
-
-/// Whether a task was told to stop before it ended, for example by an update.
-fn stopped_first(state: &State, task: &Task) -> bool {
-    let times = state.times(task.id);
-    times.stopping.is_some() && times.stopping < times.ended
-}
 
 /// What the leader does next for a move.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -112,10 +64,8 @@ pub(crate) fn next(state: &State, record: &VolumeMove, conditions: Conditions<'_
     };
     let when_up = |id, step| if is_up(id) { step } else { Step::Wait };
     match record.phase {
-        MovePhase::Copying => {
-            prepare::obstacle(state, record, conditions).map_or(Step::Copy, Step::Abort)
-        }
-        MovePhase::Stopping => match prepare::obstacle(state, record, conditions) {
+        MovePhase::Copying => obstacle(state, record, conditions).map_or(Step::Copy, Step::Abort),
+        MovePhase::Stopping => match obstacle(state, record, conditions) {
             Some(reason) => Step::Abort(reason),
             None if live_users(state, record).next().is_some() => Step::Wait,
             None => Step::Finish,

@@ -47,11 +47,12 @@ pub fn requests(state: &State) -> BTreeMap<NodeId, VolumeRequest> {
         let node = state.node(*id);
         node.is_some_and(|it| it.status.state == NodeState::Up && Release::of(it).reports_volumes())
     };
-    // A restore from a backup renames its copy itself, and what the node says until then is about the former one.
+    // A restore or a promotion renames its copy itself, and what the node says until then is about the former one.
     let is_due = |(node, name): &&(NodeId, String)| {
         responds(node)
             && !skep_proto::backup::is_bind(name)
             && state.restore_into(*node, name).is_none()
+            && state.promotion_into(*node, name).is_none()
     };
     let mut found = BTreeMap::new();
     for (node, name) in state.copies_to_set_aside().filter(is_due) {

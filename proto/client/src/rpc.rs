@@ -118,6 +118,7 @@ methods! {
     Cluster "skep.v2.ClusterVolumes" {
         LIST_COPIES = ListCopies(wire::ListCopiesRequest) -> wire::ListCopiesResponse;
         USE_COPY = UseCopy(wire::UseCopyRequest) -> wire::UseCopyResponse, request_id;
+        PROMOTE_STANDBY = PromoteStandby(wire::PromoteStandbyRequest) -> wire::PromoteStandbyResponse, request_id;
         REMOVE_COPY = RemoveCopy(wire::RemoveCopyRequest) -> wire::RemoveCopyResponse;
         SET_VOLUME_LOSS = SetVolumeLoss(wire::SetVolumeLossRequest) -> wire::SetVolumeLossResponse, request_id;
     }

@@ -7,7 +7,8 @@ use std::sync::{Arc, OnceLock};
 
 use super::placement::SPARE_IMAGE;
 use super::{
-    BackupOptions, JobOptions, PlacementOptions, RoutingOptions, VolumeLoss, VolumeWriters,
+    BackupOptions, JobOptions, PlacementOptions, RoutingOptions, StandbyOptions, VolumeLoss,
+    VolumeWriters,
 };
 
 type Labels = BTreeMap<String, String>;
@@ -19,6 +20,8 @@ pub struct ServiceOptions {
     pub on_volume_loss: Option<VolumeLoss>,
     /// Who may write to its volumes.
     pub volume_writers: Option<VolumeWriters>,
+    /// Whether a second node keeps its volumes, and how.
+    pub standby: Option<StandbyOptions>,
     /// Whether a second node keeps its image.
     pub has_spare_image: bool,
     /// Where its tasks go.
@@ -36,6 +39,7 @@ impl ServiceOptions {
         Self {
             on_volume_loss: VolumeLoss::parse(labels),
             volume_writers: VolumeWriters::parse(labels),
+            standby: StandbyOptions::parse(labels),
             has_spare_image: SPARE_IMAGE.value(labels) != Some("none"),
             placement: PlacementOptions::parse(labels),
             routing: RoutingOptions::parse(labels),

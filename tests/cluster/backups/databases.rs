@@ -88,7 +88,7 @@ transfers | sqlite3 /rows/bank >>/out/acked"#,
   and count(*) = 20000 and (select * from pragma_integrity_check) = 'ok' and (select * from pragma_journal_mode) = 'wal' from accounts")""#,
 };
 
-fn image(name: &str, packages: &[&str]) -> Vec<u8> {
+pub(crate) fn image(name: &str, packages: &[&str]) -> Vec<u8> {
     packages::image(
         name,
         &packages::tree(packages),

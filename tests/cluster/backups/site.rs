@@ -14,7 +14,7 @@ pub(super) const ON: &str = "node-1";
 pub(super) const BOX: &str = "localhost/box:1";
 pub(super) const PASSWORD: &str = "open-sesame";
 pub(super) const S3_SECRET: &str = "s3-sesame";
-pub(super) const VOLUMES: &str = "/run/lab/store/data/volumes";
+pub(crate) const VOLUMES: &str = "/run/lab/store/data/volumes";
 const S3_PORT: u16 = 8333;
 
 /// Appends to `/rows/count` for as long as it runs. It ignores SIGTERM.
@@ -220,33 +220,37 @@ impl Site {
         self.cluster.shell("outside", &script)
     }
 
-    /// Puts the volumes of a node that has none on a new file system, which goes with the node.
     pub(super) fn mount_disk(&self, node: &str, kind: &str, size: &str) {
-        let tools = packages::tools(&["xfsprogs"]);
-        let make = match kind {
-            "xfs" => format!(
-                "LD_LIBRARY_PATH={0}/usr/lib/$(uname -m)-linux-gnu {0}/sbin/mkfs.xfs -m reflink=1",
-                tools.display()
-            ),
-            _ => format!("mkfs.{kind}"),
-        };
-        let disk = self.path(&format!("{node}.disk"));
-        let script = format!("truncate -s {size} {disk}; {make} -q {disk}");
-        assert!(
-            std::process::Command::new("sh")
-                .args(["-ec", &script])
-                .status()
-                .unwrap()
-                .success()
-        );
-
-        self.cluster.lab.stop_daemon(node).unwrap();
-        self.cluster.shell(
-            node,
-            &format!("mkdir -p {VOLUMES}; mount -o loop {disk} {VOLUMES}"),
-        );
-        self.cluster.start(node);
+        mount_disk(&self.cluster, self.files.path(), node, kind, size);
     }
+}
+
+/// Puts the volumes of a node that has none on a new file system in the directory `files`. The mount goes with the node.
+pub(crate) fn mount_disk(cluster: &Cluster, files: &Path, node: &str, kind: &str, size: &str) {
+    let tools = packages::tools(&["xfsprogs"]);
+    let make = match kind {
+        "xfs" => format!(
+            "LD_LIBRARY_PATH={0}/usr/lib/$(uname -m)-linux-gnu {0}/sbin/mkfs.xfs -m reflink=1",
+            tools.display()
+        ),
+        _ => format!("mkfs.{kind}"),
+    };
+    let disk = format!("{}/{node}.disk", files.display());
+    let script = format!("truncate -s {size} {disk}; {make} -q {disk}");
+    assert!(
+        std::process::Command::new("sh")
+            .args(["-ec", &script])
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    cluster.lab.stop_daemon(node).unwrap();
+    cluster.shell(
+        node,
+        &format!("mkdir -p {VOLUMES}; mount -o loop {disk} {VOLUMES}"),
+    );
+    cluster.start(node);
 }
 
 impl Drop for Site {

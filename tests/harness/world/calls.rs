@@ -28,6 +28,7 @@ impl World {
                 Call::Pull(pull) => self.pull(number, *pull),
                 Call::Volumes(node, request) => self.serve_volumes(number, *node, request),
                 Call::Move(record, step) => self.serve_move(number, leader, record, *step),
+                Call::Standby(id, step) => self.serve_standby(number, *id, *step),
                 Call::BuildProxyTable | Call::CheckRenewals => None,
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),
                 Call::SyncProxy(node) => self.sync_proxy(number, leader, *node),

@@ -17,7 +17,7 @@ impl World {
     /// Perhaps something goes wrong in this tick, or goes right again.
     pub(super) fn suffer(&mut self) {
         let now = self.now;
-        if self.rng.in_thousand(150) {
+        if self.rng.in_thousand(150) && !self.user.is_idle {
             let known = self.managers.values().max_by_key(|it| it.applied);
             let state = known.map(|it| it.state.clone()).unwrap_or_default();
             self.user.ask(&state, &mut self.rng, now);

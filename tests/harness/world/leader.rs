@@ -97,6 +97,8 @@ pub enum Kind {
     Encryption,
     /// The user's backup or restore.
     Backups,
+    /// What the user does for a database with a standby copy.
+    Standby,
     /// A command.
     Command(RequestId),
 }

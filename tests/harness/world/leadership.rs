@@ -93,6 +93,7 @@ impl World {
             self.suspend_jobs(number, leader);
             self.change_encryption(number, leader);
             self.use_backups(number, leader);
+            self.use_standby(number, leader);
             self.serve_calls(number, leader);
         }
         self.decide(number, leader);

@@ -35,6 +35,7 @@ pub mod routes;
 pub mod scheduling;
 mod settled;
 pub mod stacks;
+pub mod standby;
 pub mod stops;
 mod user;
 pub mod versions;
@@ -176,6 +177,7 @@ struct World {
     encryption: Option<encryption::Oracle>,
     /// `None` unless the user makes backups and restores them.
     backups: Option<backups::Oracle>,
+    standby: Option<standby::Oracle>,
     scheduling: scheduling::Oracle,
     routing: routes::Routing,
     pipeline: stacks::Pipeline,
@@ -354,6 +356,7 @@ impl World {
             versions: None,
             encryption: None,
             backups: None,
+            standby: None,
             scheduling: scheduling::Oracle::default(),
             routing: routes::Routing::default(),
             pipeline: stacks::Pipeline::default(),
@@ -404,6 +407,7 @@ impl World {
         self.follow();
         self.run_machines();
         self.use_disks();
+        self.write_rows();
         self.use_mounts();
         self.check_writers();
         self.change_identities();
@@ -471,8 +475,9 @@ impl World {
             .is_some_and(|disks| disks.observe(after, entry));
         let backups = self.backups.as_ref().zip(self.disks.as_mut());
         let restored = backups.is_some_and(|(oracle, disks)| oracle.observe(after, entry, disks));
+        let promoted = self.check_promotions(before, after);
         // A user's choice of another copy, or of a backup, stops tasks, whatever an update has promised.
-        if !chosen && !restored && !self.stops_beside_updates(before) {
+        if !chosen && !restored && !promoted && !self.stops_beside_updates(before) {
             self.note(14, check::updates_keep_what_they_promise(before, after));
         }
         if let Some(mounts) = &mut self.mounts {

@@ -100,6 +100,8 @@ impl Command {
 pub struct User {
     /// It uses secrets and configs.
     pub files: bool,
+    /// It thinks of no commands of its own.
+    pub is_idle: bool,
     /// It uses named volumes.
     pub volumes: bool,
     /// It uses bind mounts in place of some.

@@ -182,7 +182,7 @@ impl Staging {
         let is_wanted = || {
             capture.activity.step();
             if capture.cancelled.is_cancelled() {
-                return Err(io::Error::other("the backup was cancelled"));
+                return Err(io::Error::other("the capture was cancelled"));
             }
             Ok(())
         };

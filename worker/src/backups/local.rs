@@ -46,17 +46,11 @@ impl Write for ChunkWriter<'_> {
 }
 
 impl Backups {
-    /// Captures a volume in `directory`, and sends that copy as an archive. Returns the pause.
-    fn archive(
-        &self,
-        request: &wire::CaptureVolumeRequest,
-        directory: &Path,
-        sender: &Sender,
-        cancelled: &CancellationToken,
-    ) -> Result<Duration, BackupError> {
+    /// Fails if a task may write to a volume without being frozen by a capture. Blocks.
+    pub(super) fn check_freezable(&self, name: &str) -> Result<(), BackupError> {
         // A node that has lost its membership knows nothing of the tasks that still run.
         let containers = self.0.standalone.with_tasks();
-        let mut users = self.0.volumes.active_users(&request.name)?;
+        let mut users = self.0.volumes.active_users(name)?;
         users.retain(|id, _| {
             let is_task = id
                 .parse()
@@ -68,7 +62,18 @@ impl Backups {
                 "cannot freeze {user}: it is just starting, or this node has lost track of it"
             )));
         }
+        Ok(())
+    }
 
+    /// Captures a volume in `directory`, and sends that copy as an archive. Returns the pause.
+    fn archive(
+        &self,
+        request: &wire::CaptureVolumeRequest,
+        directory: &Path,
+        sender: &Sender,
+        cancelled: &CancellationToken,
+    ) -> Result<Duration, BackupError> {
+        self.check_freezable(&request.name)?;
         let capture = Capture {
             directories: &[(request.name.clone(), directory.to_owned())].into(),
             max_pause: Duration::from_millis(request.max_pause_ms),

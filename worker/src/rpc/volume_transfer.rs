@@ -2,6 +2,7 @@
 
 mod blocks;
 mod copies;
+mod standby;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use parking_lot::Mutex;
+use skep_fs::disk_space;
 use skep_proto::channel;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Role;
@@ -24,14 +26,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::codegen::BoxStream;
 use tonic::transport::Channel;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::cluster::dial::Dial;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::report::Outbox;
 use crate::volumes::moving::MovePeer;
+use crate::volumes::standby::StandbyCopy;
 use crate::volumes::transfer::hashes::FileHashes;
-use crate::volumes::transfer::read::{self, Pass, Sent};
+use crate::volumes::transfer::read::{self, Pass, Sent, Tree};
 use crate::volumes::transfer::{Verification, interrupted, write};
 use crate::volumes::{Volume, VolumeError, Volumes};
 
@@ -55,6 +58,8 @@ struct Inner {
     grants: Mutex<BTreeMap<String, Grant>>,
     /// What the target has of each outgoing volume, by move. Without an entry, the target is asked.
     sent: Mutex<BTreeMap<(u64, String), Sent>>,
+    /// The same for each standby copy of this node's volumes.
+    refreshed: Mutex<BTreeMap<(u64, String), Sent>>,
     /// The hashes of the files of each incoming volume. Without an entry, all files are read.
     received: Mutex<BTreeMap<String, FileHashes>>,
 }
@@ -63,6 +68,8 @@ struct Inner {
 struct Grant {
     party: MovePeer,
     source: NodeId,
+    /// The transfer refreshes this copy, and `party` has the ID of the refresh.
+    standby: Option<StandbyCopy>,
     /// Ends the transfers under this grant, whose source may have vanished.
     revoked: CancellationToken,
 }
@@ -85,6 +92,14 @@ fn not_expected(caller: NodeId) -> Status {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, Status> {
+    blocking_or_full(Code::FailedPrecondition, work).await
+}
+
+/// Like [`blocking`], with the code for a full disk.
+async fn blocking_or_full<T: Send + 'static>(
+    full: Code,
+    work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
+) -> Result<T, Status> {
     let done = tokio::task::spawn_blocking(work).await;
     done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
         .map_err(|error| {
@@ -96,6 +111,9 @@ async fn blocking<T: Send + 'static>(
                     if source.kind() == io::ErrorKind::ConnectionAborted =>
                 {
                     Status::aborted(text)
+                }
+                VolumeError::Files { source, .. } if disk_space::is_full(source.kind()) => {
+                    Status::new(full, text)
                 }
                 _ => Status::failed_precondition(text),
             }
@@ -116,6 +134,7 @@ impl TransferServer {
             dial,
             grants: Mutex::default(),
             sent: Mutex::default(),
+            refreshed: Mutex::default(),
             received: Mutex::default(),
         }))
     }
@@ -145,7 +164,7 @@ impl TransferServer {
             .ok_or_else(|| not_expected(caller))
     }
 
-    /// Sends a volume until the target has verified it, or once if no verification is requested.
+    /// Sends a volume for a move.
     async fn send(
         &self,
         request: &wire::SendVolumeRequest,
@@ -161,13 +180,33 @@ impl TransferServer {
 
         let key = (request.id, request.name.clone());
         let known = self.0.sent.lock().remove(&key);
+        let sent = self
+            .send_changes(request, None, target, known, pass)
+            .await?;
+        if request.verify {
+            return Ok(());
+        }
+        self.0.sent.lock().insert(key, sent);
+        check_users().await
+    }
+
+    /// Sends a volume, or a `capture` of it, until the target has verified it, or once if no verification is requested.
+    async fn send_changes(
+        &self,
+        request: &wire::SendVolumeRequest,
+        capture: Option<&Tree>,
+        target: SocketAddr,
+        known: Option<Sent>,
+        pass: &Arc<Pass>,
+    ) -> Result<Sent, Status> {
         let mut sent = match known {
             Some(sent) => sent,
             None => self.blocks_on_target(request, target, pass).await?,
         };
 
-        let (volumes, name) = (self.0.volumes.clone(), request.name.clone());
-        let keeps_hashes = blocking(move || Ok(read::keeps_hashes(&volumes, &name))).await?;
+        let root = capture.map(|tree| tree.root.clone());
+        let root = root.unwrap_or_else(|| self.0.volumes.path_of(&request.name));
+        let keeps_hashes = blocking(move || Ok(read::keeps_hashes(&root))).await?;
         // Writes through a memory mapping may leave a file's times unchanged, and the target may have lost files.
         let attempts: [(Verification, Remedy); 4] = [
             (Verification::Incremental, |_| {}),
@@ -179,14 +218,10 @@ impl TransferServer {
             remedy(&mut sent);
             let verified;
             (sent, verified) = self
-                .send_once(request, verification, target, sent, pass)
+                .send_once(request, capture.cloned(), verification, target, sent, pass)
                 .await?;
-            if !request.verify {
-                self.0.sent.lock().insert(key, sent);
-                return check_users().await;
-            }
-            if verified {
-                return Ok(());
+            if verified || !request.verify {
+                return Ok(sent);
             }
         }
         Err(Status::failed_precondition(format!(
@@ -198,6 +233,7 @@ impl TransferServer {
     async fn send_once(
         &self,
         request: &wire::SendVolumeRequest,
+        capture: Option<Tree>,
         verification: Verification,
         target: SocketAddr,
         before: Sent,
@@ -209,6 +245,11 @@ impl TransferServer {
             (self.0.volumes.clone(), request.clone(), Arc::clone(pass));
         let read = blocking(move || {
             let mut emit = |chunk| chunks.blocking_send(chunk).map_err(|_| interrupted());
+            if let Some(tree) = &capture {
+                let sent =
+                    read::send_tree(tree, &request, verification, &before, &reading, &mut emit);
+                return sent.map(|(sent, _)| sent);
+            }
             read::send(
                 &volumes,
                 &request,
@@ -229,7 +270,7 @@ impl TransferServer {
         match tokio::join!(read, call) {
             (Ok(sent), Ok(response)) => Ok((sent, response.into_inner().verified)),
             // Each side is interrupted by a failure of the other.
-            (Err(status), _) if status.code() != tonic::Code::Aborted => Err(status),
+            (Err(status), _) if status.code() != Code::Aborted => Err(status),
             (_, Err(status)) | (Err(status), _) => Err(status),
         }
     }
@@ -249,6 +290,7 @@ impl TransferServer {
                     let grant = Grant {
                         party: party.clone(),
                         source: peer,
+                        standby: None,
                         revoked: CancellationToken::new(),
                     };
                     grants.insert(name.clone(), grant);
@@ -394,18 +436,21 @@ impl wire::volume_transfer_server::VolumeTransfer for TransferServer {
         let grant = self.grant(caller, header.id, &header.name)?;
         let (chunks, mut queue) = mpsc::channel(QUEUED_CHUNKS);
         let (inner, party, revoked) = (Arc::clone(&self.0), grant.party, grant.revoked.clone());
-        let written = blocking(move || {
+        let standby = grant.standby;
+        let full = standby
+            .as_ref()
+            .map_or(Code::FailedPrecondition, |_| standby::FULL);
+        let written = blocking_or_full(full, move || {
             let entries = std::iter::from_fn(|| queue.blocking_recv()).flatten();
             let name = header.name.clone();
             let mut hashes = inner.received.lock().remove(&name).unwrap_or_default();
-            let verified = write::receive(
-                &inner.volumes,
-                &party,
-                header,
-                entries,
-                &mut hashes,
-                revoked,
-            )?;
+            let volumes = &inner.volumes;
+            let verified = match &standby {
+                Some(copy) => {
+                    volumes.receive_standby(copy, &header, entries, &mut hashes, &revoked)
+                }
+                None => write::receive(volumes, &party, header, entries, &mut hashes, revoked),
+            }?;
             inner.received.lock().insert(name, hashes);
             Ok(verified)
         });

@@ -11,8 +11,10 @@ use std::{fs, io};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use serde::{Deserialize, Serialize};
 
+use super::error::IoContext;
 use super::record::VolumeDir;
-use super::{VolumeError, driver, fill};
+use super::transfer::hashes::hash;
+use super::{VolumeError, Volumes, driver, fill};
 
 const FILE: &str = "content.json";
 
@@ -139,5 +141,20 @@ impl VolumeDir {
             path: self.name.clone().into(),
             source: io::Error::other(reason),
         })
+    }
+}
+
+impl Volumes {
+    /// Identifies the directories with the content of some volumes. A restored or emptied volume has another one. Blocks.
+    pub(crate) fn origin(&self, names: &[String]) -> Result<u64, VolumeError> {
+        let mut bytes = Vec::new();
+        for name in names {
+            let content = self.content_to_save(name)?;
+            let id = DirectoryId::of(&content).ok_or(io::Error::from(io::ErrorKind::NotFound));
+            let id = id.doing("read", &content)?;
+            bytes.extend(id.inode.to_be_bytes());
+            bytes.extend(id.created.unwrap_or_default().to_be_bytes());
+        }
+        Ok(u64::try_from(hash(&bytes) >> 64).unwrap_or_default())
     }
 }

@@ -11,6 +11,7 @@
 //! ROOT/NAME/users/TASK    a file for each task that uses it
 //! ROOT/.disks/HASH.json   the disk that a host directory was on when a task last wrote to it
 //! ROOT/.backups/          staging copies, and restored copies that are not installed yet
+//! ROOT/.standby/          standby copies of the volumes of other nodes
 //! ```
 //!
 //! A user keeps the volume from being removed until its task is removed, and keeps it mounted until its task has stopped.
@@ -43,6 +44,7 @@ mod redact;
 mod shares;
 mod slots;
 mod spare;
+pub(crate) mod standby;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
@@ -92,6 +94,7 @@ struct Inner {
     plugins: Arc<plugin::Registry>,
     releases: plugin::Releases,
     spares: spare::Spares,
+    standbys: standby::Refreshes,
     inventory: inventory::Inventory,
     shares: parking_lot::Mutex<shares::Shares>,
     writers: writers::Writers,
@@ -195,6 +198,7 @@ impl Volumes {
             plugins: Arc::default(),
             releases: plugin::Releases::default(),
             spares: spare::Spares::default(),
+            standbys: standby::Refreshes::default(),
             inventory: inventory::Inventory::new(root),
             shares: parking_lot::Mutex::default(),
             writers: writers::Writers::default(),

@@ -267,6 +267,7 @@ impl Volumes {
             self.appear(dir, |fresh| {
                 fresh.make(&record)?;
                 self.0.spares.take(name, &fresh.content());
+                self.seed_from_standby(name, &fresh.content());
                 fresh.mark(party, Stage::Arriving)
             })?;
             Ok(true)

@@ -104,7 +104,17 @@ impl Stop {
                 output::line(&format!("{name}: nothing is at stake"))?;
             }
             for cost in &costs {
-                output::line(&format!("{name}: {}", describe(cost, self.force)))?;
+                let is_skipped =
+                    self.kind == StopKind::Drain && self.force && !cost.volume.is_empty();
+                let text = if is_skipped {
+                    format!(
+                        "warning: with --force, volume {} stays, and its tasks wait for the node",
+                        cost.volume
+                    )
+                } else {
+                    describe(cost, self.force)
+                };
+                output::line(&format!("{name}: {text}"))?;
                 is_refused |= refuses(cost, self.force);
             }
         }

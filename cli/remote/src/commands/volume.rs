@@ -4,6 +4,7 @@ pub(crate) mod args;
 mod backup;
 pub(super) mod cluster;
 pub(super) mod moves;
+mod promote;
 
 use std::collections::BTreeMap;
 use std::io::{IsTerminal, Write};
@@ -54,6 +55,7 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand) -> anyhow::Resu
         VolumeCommand::Restore(args) => backup::restore(client, args).await,
         VolumeCommand::Move(args) => moves::run(client, args).await,
         VolumeCommand::Use(args) => cluster::use_copy(client, args).await,
+        VolumeCommand::Promote { name } => promote::run(client, name).await,
     }
 }
 

@@ -8,13 +8,16 @@ use skep_proto::time::WallTime;
 use skep_proto::wire::CopyStatus;
 use skep_proto::wire::{self, WireId};
 
-use crate::plan::volumes;
+use crate::plan::{standby, volumes};
 use crate::state::volumes::{Binding, Mount, Presence, Volume};
-use crate::state::{State, VolumeUser};
+use crate::state::{Standby, State, VolumeUser};
 
 /// Returns what a leader tells a node about its copies before a prune.
 pub fn own_copies(state: &State, node: NodeId) -> Vec<wire::VolumeCopy> {
-    copies(state, "", Some(node)).copies
+    let mut copies = copies(state, "", Some(node)).copies;
+    // A standby copy is no volume there, and may have the name of one.
+    copies.retain(|copy| copy.status() != CopyStatus::Standby);
+    copies
 }
 
 /// Lists the copies of one volume, or of all if `name` is empty, on one node or on all.
@@ -50,6 +53,10 @@ pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::L
             .into_iter()
             .filter(|(at, _)| node.is_none_or(|it| it == *at));
         copies.extend(asked.map(|(at, users)| copy(state, (name, record), at, &users)));
+    }
+    for standby in standby::active(state).filter(|copy| node.is_none_or(|node| node == copy.node)) {
+        let names = standby.volumes.iter().filter(|name| is_asked(name));
+        copies.extend(names.map(|name| standby_copy(state, standby, name)));
     }
     copies.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
 
@@ -109,6 +116,7 @@ fn copy(
         name: user.to_string(),
         on_loss: wire::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
     });
+    let promotion = state.promotion_into(node, name);
     wire::VolumeCopy {
         name: name.to_owned(),
         node: state.host(node),
@@ -120,6 +128,28 @@ fn copy(
         node_down: state.is_down(node),
         fallback,
         is_anonymous: record.anonymous.is_some(),
+        captured_ms: None,
+        error: promotion.map(error_of).unwrap_or_default(),
+    }
+}
+
+fn error_of(standby: &Standby) -> String {
+    let failure = standby.failure.as_ref();
+    failure
+        .map(|failure| failure.message.clone())
+        .unwrap_or_default()
+}
+
+fn standby_copy(state: &State, standby: &Standby, name: &str) -> wire::VolumeCopy {
+    wire::VolumeCopy {
+        name: name.to_owned(),
+        node: state.host(standby.node),
+        node_id: standby.node.to_bytes(),
+        status: CopyStatus::Standby.into(),
+        node_down: state.is_down(standby.node),
+        captured_ms: standby.capture.map(|capture| capture.wall.unix_millis()),
+        error: error_of(standby),
+        ..wire::VolumeCopy::default()
     }
 }
 

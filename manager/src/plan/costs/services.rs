@@ -8,10 +8,10 @@ use skep_proto::node::Availability;
 use skep_proto::service::Service;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{Effect, Kind, Review, listed};
+use super::{Cost, Effect, Kind, Review, listed};
 use crate::plan::drain::predict_drain;
 use crate::plan::rebalance::{self, NoMove};
-use crate::plan::{silent_peers, task_counts, volumes};
+use crate::plan::{silent_peers, standby, task_counts, volumes};
 use crate::state::{State, Stop};
 
 fn serves(state: &State, task: &Task) -> bool {
@@ -94,7 +94,16 @@ impl Review<'_> {
                 below_minimum(service, left, all).map(|text| (Effect::Refuse, text))
             };
             if let Some((effect, text)) = cost {
-                self.add(Kind::Service, effect, text);
+                let here = state
+                    .tasks_on(self.node.id)
+                    .filter(|task| task.service == service.id);
+                let mut volumes = here.flat_map(|task| state.volumes_of(task.id));
+                let has_standby =
+                    |name: &&String| standby::active(state).any(|copy| copy.has(name));
+                self.costs.push(Cost {
+                    volume: volumes.find(has_standby).cloned(),
+                    ..Cost::new(Kind::Service, effect, text)
+                });
             }
         }
     }

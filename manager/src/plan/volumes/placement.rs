@@ -13,7 +13,7 @@ use skep_proto::time::ClusterTime;
 use super::home::{Home, Located};
 use super::{Policy, Subject, described};
 use crate::plan::filter::{self, Unfit};
-use crate::plan::{Liveness, SessionState, stateful};
+use crate::plan::{Liveness, SessionState, standby, stateful};
 use crate::state::legacy::Release;
 use crate::state::volumes::{Presence, Volume, VolumeCopy, is_pinned};
 use crate::state::{State, VolumeUser};
@@ -383,7 +383,15 @@ impl Subject<'_> {
             };
             format!("to restore a backup: skep backup restore {subject} --node NODE")
         });
-        spares.chain(restore).chain([empty]).collect()
+        let standby = standby::promotable(self.state, volume).ok();
+        let promote = standby
+            .filter(|standby| standby.source == node)
+            .map(|standby| {
+                let host = self.state.host(standby.node);
+                format!("to use the standby copy on {host}: skep volume promote {volume}")
+            });
+        let others = spares.chain(restore).chain([empty]);
+        promote.into_iter().chain(others).collect()
     }
 
     /// Returns the newest copy that no user has, other than the one on `except`. If the records do not tell which that is,

@@ -28,6 +28,7 @@ const INSIDE: &[&str] = &[
     "/skep.v2.IncomingVolumes/",
     "/skep.v2.LocalBackups/",
     "/skep.v2.NodeBackups/",
+    "/skep.v2.NodeStandbyCopies/",
     "/skep.v2.NodeHistory/",
     "/skep.v2.NodeImages/",
     "/skep.v2.NodeProxy/",

@@ -113,6 +113,10 @@ impl State {
         if node.status.state != NodeState::Up {
             return refuses("it is not up");
         }
+        // The plan may be from before the promotion, and its task would make the old copy current again.
+        if self.is_promoted_from(task, id) {
+            return refuses("a standby copy is taking the place of its volume there");
+        }
         let resumes = node.spec.availability == Availability::Pause && self.has_data_for(task, id);
         if node.spec.availability != Availability::Active && !resumes {
             return refuses("it is not active");

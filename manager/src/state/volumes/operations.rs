@@ -7,7 +7,10 @@ use skep_proto::level::Feature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::ClusterTime;
 
-use super::{Binding, Presence, VolumeCopy, VolumeEdit, VolumeSettings, VolumeUser, aside_name};
+use super::{
+    Binding, Presence, StandbyChange, VolumeCopy, VolumeEdit, VolumeSettings, VolumeUser,
+    aside_name,
+};
 use crate::state::{ApplyError, State};
 
 /// A change to the records of volumes.
@@ -81,6 +84,17 @@ pub enum VolumeOperation {
         /// The number of the restore.
         number: u64,
     },
+    /// Adds a standby copy, which has no data yet.
+    CreateStandby {
+        /// Its volumes, ascending.
+        volumes: Vec<String>,
+        /// The node that has them.
+        source: NodeId,
+        /// The node that is to keep the copy.
+        node: NodeId,
+    },
+    /// Changes the standby copy with this ID.
+    Standby(u64, StandbyChange),
 }
 
 /// What a node says about one copy.
@@ -170,11 +184,19 @@ impl State {
             } => {
                 let object = format!("node {node}");
                 self.node(*node).ok_or(ApplyError::Missing { object })?;
-                self.edit_volume(name, |edit| edit.hold_for_backup(*node, users, *number));
+                self.edit_volume(name, |edit| edit.hold_for_install(*node, users, *number));
             }
             VolumeOperation::Restored { name, node, number } => {
-                self.edit_volume(name, |edit| edit.release_from_backup(*node, *number));
+                self.edit_volume(name, |edit| {
+                    edit.release_installed(*node, *number, "restored")
+                });
             }
+            VolumeOperation::CreateStandby {
+                volumes,
+                source,
+                node,
+            } => self.create_standby(volumes, *source, *node)?,
+            VolumeOperation::Standby(id, change) => self.change_standby(*id, change)?,
         }
         Ok(())
     }
@@ -291,7 +313,8 @@ impl VolumeEdit<'_> {
         }
     }
 
-    fn hold_for_backup(&mut self, node: NodeId, users: &[VolumeUser], number: u64) {
+    /// Makes a node current for `users`, and holds their tasks until it has put a backup or a standby copy in place.
+    pub(super) fn hold_for_install(&mut self, node: NodeId, users: &[VolumeUser], number: u64) {
         if is_bind(self.name) {
             self.add_path(node);
         }
@@ -305,7 +328,7 @@ impl VolumeEdit<'_> {
             .extend(self.volume.mounts_on(node).map(|(_, task)| *task));
     }
 
-    fn release_from_backup(&mut self, node: NodeId, number: u64) {
+    pub(super) fn release_installed(&mut self, node: NodeId, number: u64, status: &str) {
         let copy = self.volume.copies.get_mut(&node);
         let Some(copy) = copy.filter(|copy| copy.set_aside == Some(number)) else {
             return;
@@ -317,7 +340,7 @@ impl VolumeEdit<'_> {
             directory: copy.directory && self.state.has(Feature::SlotData),
             ..VolumeCopy::default()
         };
-        self.event(node, "restored", &[]);
+        self.event(node, status, &[]);
     }
 
     pub(super) fn choose(&mut self, node: NodeId, users: &[VolumeUser], empty: bool) {

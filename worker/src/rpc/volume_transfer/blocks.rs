@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
 
-use super::{QUEUED_CHUNKS, TransferServer, blocking};
+use super::{Grant, QUEUED_CHUNKS, TransferServer, blocking};
 use crate::volumes::transfer::read::{Pass, Sent};
 use crate::volumes::transfer::{blocks, interrupted};
 
@@ -62,7 +62,9 @@ impl IncomingVolumes for TransferServer {
     ) -> Result<Response<BoxStream<wire::ListBlocksResponse>>, Status> {
         let caller = channel::caller(&request)?.node;
         let message = request.into_inner();
-        let revoked = self.grant(caller, message.id, &message.name)?.revoked;
+        let Grant {
+            revoked, standby, ..
+        } = self.grant(caller, message.id, &message.name)?;
         let (responses, stream) = mpsc::channel(QUEUED_CHUNKS);
         let (volumes, queue, runtime) =
             (self.0.volumes.clone(), responses.clone(), Handle::current());
@@ -73,7 +75,10 @@ impl IncomingVolumes for TransferServer {
                 let queued = runtime.block_on(queued).and_then(Result::ok);
                 queued.ok_or_else(interrupted)
             };
-            blocks::list(&volumes, &message, &mut emit)
+            match &standby {
+                Some(copy) => volumes.list_standby_blocks(copy, &message, &mut emit),
+                None => blocks::list(&volumes, &message, &mut emit),
+            }
         });
         tokio::spawn(async move {
             if let Err(status) = listed.await {

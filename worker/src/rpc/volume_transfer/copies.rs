@@ -15,7 +15,7 @@ type RpcResult<T> = Result<Response<T>, Status>;
 
 impl TransferServer {
     /// Runs a manager's request that may change the names of the volumes, and reports the new list.
-    async fn change<T: Send + 'static>(
+    pub(super) async fn change<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Volumes) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, Status> {

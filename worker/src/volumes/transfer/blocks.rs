@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
@@ -34,17 +35,25 @@ pub(crate) fn list(
             Some(Stage::Arriving) => Ok(dir.content()),
             _ => Err(interrupted()).doing("read", &dir.root),
         })?;
-        let mut lister = Lister {
-            emit,
-            blocks: Vec::new(),
-            done: 0,
-            reported: 0,
-        };
-        Node::directory(&root)
-            .and_then(|root| super::visit(root, &mut |node, visit| lister.visit(node, visit)))
-            .and_then(|()| lister.flush())
-            .doing("read", &root)
+        list_tree(&root, emit)
     })
+}
+
+/// Like [`list`], for any directory that a transfer is about to patch.
+pub(in crate::volumes) fn list_tree(
+    root: &Path,
+    emit: &mut dyn FnMut(wire::ListBlocksResponse) -> io::Result<()>,
+) -> Result<(), VolumeError> {
+    let mut lister = Lister {
+        emit,
+        blocks: Vec::new(),
+        done: 0,
+        reported: 0,
+    };
+    Node::directory(root)
+        .and_then(|root| super::visit(root, &mut |node, visit| lister.visit(node, visit)))
+        .and_then(|()| lister.flush())
+        .doing("read", root)
 }
 
 struct Lister<'a> {

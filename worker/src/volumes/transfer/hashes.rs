@@ -21,7 +21,7 @@ const SUPPORTED_TYPES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010
 /// The longest tick of the clock for file times, at 100 Hz.
 const TICK: Duration = Duration::from_millis(10);
 
-pub(super) fn hash(bytes: &[u8]) -> u128 {
+pub(in crate::volumes) fn hash(bytes: &[u8]) -> u128 {
     shorten(&aws_lc_rs::digest::digest(&SHA256, bytes))
 }
 

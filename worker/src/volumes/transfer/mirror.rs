@@ -19,6 +19,7 @@ use rustix::fs::{FileType, Mode, OFlags, SeekFrom};
 use rustix::io::Errno;
 use skep_fs::attributes::{Attributes, Unsupported};
 use skep_fs::create::{self, Special};
+use skep_fs::disk_space::{self, HumanBytes};
 use skep_fs::tree;
 use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::backup::is_restore_copy;
@@ -33,6 +34,8 @@ use tracker::{Changes, Tracker};
 const BLOCK: usize = 128 << 10;
 /// Replaced clones that stay open. The limit keeps descriptors free for the rest of the daemon.
 const MAX_REPLACED: usize = 256;
+/// A copy leaves a twentieth of its file system free for the services, but no more than this.
+const MAX_RESERVE_BYTES: u64 = 1 << 30;
 
 /// Ends a pass with an error when it must not go on.
 pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
@@ -67,6 +70,24 @@ pub(crate) fn can_clone(source: &Path, directory: &Path) -> bool {
         io::Result::Ok(source.metadata()?.dev() == directory.metadata()?.dev())
     };
     probe().unwrap_or(false)
+}
+
+/// Fails unless `bytes` more fit into the file system of `directory`, with some left for the services.
+pub(crate) fn check_space(directory: &Path, bytes: u64, purpose: &str) -> io::Result<()> {
+    let about = rustix::fs::statvfs(directory)?;
+    let [free, total] =
+        [about.f_bavail, about.f_blocks].map(|blocks| blocks.saturating_mul(about.f_frsize));
+    let needed = bytes.saturating_add((total / 20).min(MAX_RESERVE_BYTES));
+    if free >= needed {
+        return Ok(());
+    }
+    let text = format!(
+        "not enough space for {purpose} in {}: it needs {}, with a reserve for the services; free disk space, for example \
+         with: skep image prune",
+        disk_space::path_with_free_space(directory),
+        HumanBytes(needed)
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 
 /// Opens a directory or a single file as the top of a tree.

@@ -1,11 +1,11 @@
 //! Reads a volume as a sequence of entries, for its size, its digest or a transfer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use aws_lc_rs::digest::{Context, SHA256};
@@ -30,6 +30,14 @@ use crate::volumes::{VolumeError, Volumes};
 const CHUNK: usize = 256 << 10;
 /// What an entry counts for in the progress, besides its content.
 pub(super) const ENTRY_COST: u64 = 256;
+
+/// The content of a volume, or a capture of it.
+#[derive(Clone, Debug)]
+pub(crate) struct Tree {
+    pub(crate) root: PathBuf,
+    /// Those of the volume.
+    pub(crate) labels: BTreeMap<String, String>,
+}
 
 /// The progress of a transfer.
 #[derive(Default)]
@@ -98,8 +106,8 @@ fn check_sendable(
 }
 
 /// Whether [`Verification::Incremental`] can save any reads of a volume. Blocks briefly.
-pub(crate) fn keeps_hashes(volumes: &Volumes, name: &str) -> bool {
-    File::open(volumes.path_of(name)).is_ok_and(|root| hashes::is_supported(&root))
+pub(crate) fn keeps_hashes(root: &Path) -> bool {
+    File::open(root).is_ok_and(|root| hashes::is_supported(&root))
 }
 
 /// Gathers entries into chunks.
@@ -149,19 +157,43 @@ pub(crate) fn send(
     let (root, record) = volumes.locked(&request.name, |dir| {
         Ok((dir.content(), check_sendable(dir, request)?))
     })?;
+    let tree = Tree {
+        root,
+        labels: record.labels,
+    };
+    let (sent, own_digest) = send_tree(&tree, request, verification, before, pass, emit)?;
+
+    if let Some(digest) = own_digest {
+        volumes.locked(&request.name, |dir| {
+            dir.note_digest(request.id, verification, &digest);
+            Ok(())
+        })?;
+    }
+    Ok(sent)
+}
+
+/// Like [`send`], for any directory. Also returns the digest, if the request asks for a verification.
+pub(crate) fn send_tree(
+    Tree { root, labels }: &Tree,
+    request: &wire::SendVolumeRequest,
+    verification: Verification,
+    before: &Sent,
+    pass: &Pass,
+    emit: &mut dyn FnMut(wire::VolumeChunk) -> io::Result<()>,
+) -> Result<(Sent, Option<Vec<u8>>), VolumeError> {
     let is_full = request.verify && verification == Verification::Full;
     // A full digest notices a change that the times hide, and without hashes there is no other kind.
-    let trusts_times = is_full || !keeps_hashes(volumes, &request.name);
+    let trusts_times = is_full || !keeps_hashes(root);
 
-    let all = || {
+    let mut all = || {
         pass.verifying.store(false, Ordering::Relaxed);
         pass.done.store(0, Ordering::Relaxed);
-        let bytes = measure(&root, &pass.cancelled)?;
+        let bytes = measure(root, &pass.cancelled)?;
         pass.total.store(bytes, Ordering::Relaxed);
         let header = wire::VolumeHeader {
             id: request.id,
             name: request.name.clone(),
-            labels: record.labels,
+            labels: labels.clone(),
             bytes,
         };
         emit(wire::VolumeChunk {
@@ -180,7 +212,7 @@ pub(crate) fn send(
             before,
             trusts_times,
         };
-        let mut sent = walk(&root, purpose, progress, &mut |entry| chunks.push(entry))?;
+        let mut sent = walk(root, purpose, progress, &mut |entry| chunks.push(entry))?;
         // The target starts on its digest now, so that both nodes read at the same time.
         chunks.push(Entry::Verify(is_full))?;
         chunks.flush()?;
@@ -190,24 +222,16 @@ pub(crate) fn send(
 
         // A walk of its own also notices a process that is no task and still writes.
         pass.verifying.store(true, Ordering::Relaxed);
-        let own = digest(&root, verification, &mut sent.hashes, progress)?;
+        let own = digest(root, verification, &mut sent.hashes, progress)?;
         chunks.push(Entry::Digest(own.clone()))?;
         chunks.flush()?;
         Ok((sent, Some(own)))
     };
-    let (sent, own_digest) = all().doing("send", &root)?;
-
-    if let Some(digest) = own_digest {
-        volumes.locked(&request.name, |dir| {
-            dir.note_digest(request.id, verification, &digest);
-            Ok(())
-        })?;
-    }
-    Ok(sent)
+    all().doing("send", root)
 }
 
 /// Returns the disk space that a tree needs.
-pub(super) fn measure(root: &Path, cancelled: &CancellationToken) -> io::Result<u64> {
+pub(in crate::volumes) fn measure(root: &Path, cancelled: &CancellationToken) -> io::Result<u64> {
     let bytes = AtomicU64::default();
     walk(root, Purpose::Measure, (&bytes, cancelled), &mut |_| Ok(()))?;
     Ok(bytes.into_inner())

@@ -46,15 +46,8 @@ pub(crate) fn receive(
 ) -> Result<bool, VolumeError> {
     volumes.transferring(&header.name, || {
         let root = volumes.locked(&header.name, |dir| prepare(dir, party, &header))?;
-        let mut entries = entries.map(|it| it.entry);
-        let mut all = || {
-            check_space(&root, header.bytes, &cancelled)?;
-            Writer::apply(&root, &mut entries)?;
-            // An early sync also shortens the one for which the tasks are stopped.
-            rustix::fs::syncfs(File::open(&root)?)?;
-            verify(&root, &mut entries, hashes, &cancelled)
-        };
-        let Some((verification, digest)) = all().doing("receive", &root)? else {
+        check_space(&root, header.bytes, &cancelled).doing("receive", &root)?;
+        let Some((verification, digest)) = receive_tree(&root, entries, hashes, &cancelled)? else {
             return Ok(false);
         };
         volumes.locked(&header.name, |dir| {
@@ -62,6 +55,23 @@ pub(crate) fn receive(
             dir.mark(party, Stage::Verified).map(|()| true)
         })
     })
+}
+
+/// Applies one pass to a directory, and makes that durable. Returns its digest if it equals the source's.
+pub(in crate::volumes) fn receive_tree(
+    root: &Path,
+    entries: impl Iterator<Item = wire::VolumeEntry>,
+    hashes: &mut FileHashes,
+    cancelled: &CancellationToken,
+) -> Result<Option<(Verification, Vec<u8>)>, VolumeError> {
+    let mut entries = entries.map(|message| message.entry);
+    let mut all = || {
+        Writer::apply(root, &mut entries)?;
+        // An early sync also shortens the one for which the tasks are stopped.
+        rustix::fs::syncfs(File::open(root)?)?;
+        verify(root, &mut entries, hashes, cancelled)
+    };
+    all().doing("receive", root)
 }
 
 /// Handles the entries that end a pass. Returns the digest if the source has sent one, and the copy has the same.
@@ -123,6 +133,13 @@ fn prepare(
     if dir.stage(party.id)? != Some(Stage::Arriving) {
         return Err(interrupted()).doing("receive", &root);
     }
+    store_labels(dir, header).map(|()| root)
+}
+
+pub(in crate::volumes) fn store_labels(
+    dir: &VolumeDir,
+    header: &wire::VolumeHeader,
+) -> Result<(), VolumeError> {
     let record: Record = dir.read()?;
     validate::volume_sizes(&record.options, &header.labels)?;
     let mut labelled = record.clone();
@@ -130,7 +147,7 @@ fn prepare(
     if labelled != record {
         dir.write(&labelled)?;
     }
-    Ok(root)
+    Ok(())
 }
 
 fn invalid() -> io::Error {

@@ -63,7 +63,10 @@ pub(super) async fn warnings(
 ) -> anyhow::Result<Vec<String>> {
     let costs = maintenance::costs(client, node, wire::StopKind::Drain).await?;
     let mut warnings = cluster::drain_warnings(client, node).await;
-    for cost in costs.iter().filter(|cost| cost.kind != "volume") {
+    for cost in costs
+        .iter()
+        .filter(|cost| cost.kind != "volume" && cost.volume.is_empty())
+    {
         let waits = cost.effect() == wire::CostEffect::Wait && !force;
         warnings.push(format!(
             "{}: {}",
@@ -101,6 +104,9 @@ async fn drain(
             output::notice(&format!("Warning: {}", cost.text));
         }
         moves::off_node(client, &reference).await?;
+    } else if !args.force {
+        let costs = maintenance::costs(client, &reference, wire::StopKind::Drain).await?;
+        moves::to_standby(client, &reference, &costs).await?;
     }
     let moving = match args.wait && !args.force {
         true => to_move(client, &reference).await?,

@@ -46,6 +46,15 @@ pub(crate) enum VolumeCommand {
     ///
     /// Tasks that run on another copy are replaced. No copy is removed.
     Use(UseArgs),
+    /// Start the services of a volume on its standby copy, after the loss of its node.
+    ///
+    /// They lack what was written after the last refresh. The old copy is kept as an outdated one.
+    #[command(after_help = "Example:\n  skep volume promote shop_rows")]
+    Promote {
+        /// Volume name.
+        #[arg(value_name = "VOLUME")]
+        name: String,
+    },
 }
 
 /// Arguments of `skep volume backup`.

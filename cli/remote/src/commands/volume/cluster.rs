@@ -21,7 +21,7 @@ struct CopyRow {
     name: String,
     node: String,
     node_down: bool,
-    /// `current`, `outdated`, `unused`, `shared`, `lost` or `new`.
+    /// `current`, `standby`, `outdated`, `unused`, `shared`, `lost` or `new`.
     status: String,
     /// As SERVICE.SLOT.
     users: Vec<String>,
@@ -29,6 +29,10 @@ struct CopyRow {
     in_use: bool,
     /// When a task last started or stopped on it, in RFC 3339; empty if none has.
     last_use: String,
+    /// A standby copy has all writes before this time, in RFC 3339; empty for other copies, and until its first refresh has ended.
+    captured: String,
+    /// Why the last refresh of a standby copy has failed.
+    error: String,
 }
 
 impl CopyRow {
@@ -37,6 +41,12 @@ impl CopyRow {
             .status()
             .as_str_name()
             .trim_start_matches("COPY_STATUS_");
+        let time = |millis: Option<u64>| {
+            millis
+                .map(WallTime::from_unix_millis)
+                .map(time)
+                .unwrap_or_default()
+        };
         Self {
             status: status.to_lowercase(),
             name: copy.name,
@@ -44,11 +54,9 @@ impl CopyRow {
             node_down: copy.node_down,
             users: copy.users.into_iter().map(|it| it.name).collect(),
             in_use: copy.in_use,
-            last_use: copy
-                .last_use_ms
-                .map(WallTime::from_unix_millis)
-                .map(time)
-                .unwrap_or_default(),
+            last_use: time(copy.last_use_ms),
+            captured: time(copy.captured_ms),
+            error: copy.error,
         }
     }
 }
@@ -63,6 +71,8 @@ const COLUMNS: &[Column<CopyRow>] = &[
     ("LAST USE", |row, _| {
         match (row.in_use, row.last_use.as_str()) {
             (true, _) => "in use".to_owned(),
+            _ if !row.captured.is_empty() => format!("captured {}", ago(&row.captured)),
+            _ if row.status == "standby" => "no data yet".to_owned(),
             (false, "") => String::new(),
             (false, at) => ago(at),
         }

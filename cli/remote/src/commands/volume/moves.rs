@@ -12,7 +12,7 @@ use skep_proto::wire;
 
 use super::args::MoveArgs;
 use crate::commands::client::Client;
-use crate::commands::node_lookup;
+use crate::commands::{maintenance, node_lookup};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -60,6 +60,23 @@ pub(super) async fn run(client: &Client, args: MoveArgs) -> anyhow::Result<ExitC
 pub(in crate::commands) async fn off_node(client: &Client, node: &str) -> anyhow::Result<()> {
     while let Some(id) = start(client, "", node.to_owned(), String::new()).await? {
         finish(client, id).await?;
+    }
+    Ok(())
+}
+
+/// Moves the volumes that switch to their standby copy before a drain with these costs, unless that will be refused.
+pub(in crate::commands) async fn to_standby(
+    client: &Client,
+    node: &str,
+    costs: &[wire::StopCost],
+) -> anyhow::Result<()> {
+    if costs.iter().any(|cost| maintenance::refuses(cost, false)) {
+        return Ok(());
+    }
+    for cost in costs.iter().filter(|cost| !cost.volume.is_empty()) {
+        if let Some(id) = start(client, &cost.volume, node.to_owned(), String::new()).await? {
+            finish(client, id).await?;
+        }
     }
     Ok(())
 }

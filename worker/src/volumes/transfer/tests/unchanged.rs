@@ -23,7 +23,7 @@ fn filled() -> Option<Rig> {
     let rig = Rig::new();
     let script = format!("for f in a b; do head -c {SIZE} /dev/urandom >$f; done; ln a twin");
     shell(&rig.content("source"), &script);
-    read::keeps_hashes(&rig.source, "rows").then_some(rig)
+    read::keeps_hashes(&rig.source.path_of("rows")).then_some(rig)
 }
 
 fn open_for_writing(path: &Path) -> File {

@@ -11,10 +11,10 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::{all, edited, find, forget_left_on, host, uses};
 use crate::plan::affinity::Rules;
 use crate::plan::filter::{self, Unfit};
-use crate::plan::level;
 use crate::plan::stop::{Conditions, Guard, Purpose, Refusal};
 use crate::plan::volume_move::placement::{claims, holds, is_old_copy, lists, slot_node};
 use crate::plan::volumes;
+use crate::plan::{level, standby};
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{Change, State};
 
@@ -115,7 +115,12 @@ fn to_drain(state: &State, node: &Node, shared: &[String]) -> Vec<SlotVolume> {
 }
 
 /// Returns the volumes that must move with `name`, and the shared ones that the same tasks mount.
-fn group(state: &State, from: &Node, name: &str, shared: &[String]) -> (Vec<String>, Vec<String>) {
+pub(in crate::plan) fn group(
+    state: &State,
+    from: &Node,
+    name: &str,
+    shared: &[String],
+) -> (Vec<String>, Vec<String>) {
     let users = users(state, from).into_iter();
     let mut sets: Vec<Vec<String>> = users
         .map(|(_, volumes)| volumes.into_iter().map(|volume| volume.name).collect())
@@ -157,6 +162,30 @@ fn directory_beside<'a>(
     })
 }
 
+/// Returns why the tasks of these volumes could not have all their data on another node.
+pub(in crate::plan) fn immovable(state: &State, from: &Node, volumes: &[String]) -> Option<String> {
+    let is_of_plugin = |name: &&String| {
+        let copy = state
+            .volume(name)
+            .and_then(|volume| volume.copies.get(&from.id));
+        copy.is_some_and(|copy| copy.plugin.is_some())
+    };
+    if let Some(name) = volumes.iter().find(is_of_plugin) {
+        return Some(format!(
+            "volume {name} belongs to a plugin with the local scope, and skep cannot move it. If all nodes reach its \
+             data, start their daemons with --label skep.volume-driver.PLUGIN=global; to start without the data: \
+             skep volume use {name} --empty --node NODE"
+        ));
+    }
+    if let Some(name) = directory_beside(state, from, volumes) {
+        return Some(format!(
+            "its tasks also write to {}, which is a directory of the node, and skep cannot move that",
+            volumes::described(name)
+        ));
+    }
+    None
+}
+
 /// Returns the record of a new move.
 ///
 /// # Errors
@@ -186,25 +215,7 @@ pub(crate) fn prepare(
         );
     }
     let (volumes, shared) = group(state, from, name, shared);
-    let is_of_plugin = |name: &&String| {
-        let copy = state
-            .volume(name)
-            .and_then(|volume| volume.copies.get(&from.id));
-        copy.is_some_and(|copy| copy.plugin.is_some())
-    };
-    if let Some(name) = volumes.iter().find(is_of_plugin) {
-        return Err(format!(
-            "volume {name} belongs to a plugin with the local scope, and skep cannot move it. If all nodes reach its \
-             data, start their daemons with --label skep.volume-driver.PLUGIN=global; to start without the data: \
-             skep volume use {name} --empty --node NODE"
-        ));
-    }
-    if let Some(name) = directory_beside(state, from, &volumes) {
-        return Err(format!(
-            "its tasks also write to {}, which is a directory of the node, and skep cannot move that",
-            volumes::described(name)
-        ));
-    }
+    immovable(state, from, &volumes).map_or(Ok(()), Err)?;
     let active = || all(state).iter().filter(|record| record.phase.is_active());
     if let Some(busy) = volumes
         .iter()
@@ -263,6 +274,12 @@ fn choose_target(
         let unmet = |service| Some(Rules::of(state, service).unmet(state, state.node(*id)?));
         claims.iter().filter_map(|claim| unmet(claim.service)).max()
     });
+    // The node of a standby copy has most of the data already.
+    let has_standby = |id: NodeId| {
+        let mut standbys = standby::active(state);
+        standbys.any(|copy| copy.node == id && copy.is_of(from.id, &record.volumes))
+    };
+    candidates.sort_by_key(|id| !has_standby(*id));
     let unsuitable = |to: NodeId| {
         let to = state.node(to).filter(|_| named.is_none())?;
         claims.iter().find_map(|claim| {
@@ -342,7 +359,7 @@ pub(crate) fn replaced_by(state: &State, record: &VolumeMove, name: &String) -> 
 }
 
 /// Returns why a move cannot start or go on.
-pub(super) fn obstacle(
+pub(crate) fn obstacle(
     state: &State,
     record: &VolumeMove,
     conditions: Conditions<'_>,

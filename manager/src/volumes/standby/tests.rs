@@ -1,0 +1,272 @@
+//! Standby copies under the real planner. The database starts on the first node.
+
+use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::node::{Availability, NodeState};
+use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
+use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
+use skep_proto::task::TaskState;
+
+use super::*;
+use crate::decision::{CallError, ErrorKind, MoveStep};
+use crate::maintenance::requests::{self, TurnRequest};
+use crate::problems::tests::world::{World, spec};
+use crate::state::{Change, StandbyCapture, Stop};
+
+fn world_with(edit: impl FnOnce(&mut ServiceSpec)) -> World {
+    let mut world = World::new();
+    set_up(&mut world, edit);
+    world
+}
+
+pub(crate) fn set_up(world: &mut World, edit: impl FnOnce(&mut ServiceSpec)) {
+    let mut spec = spec("db", "works");
+    spec.task.container.mounts.push(Mount {
+        source: MountSource::Volume(VolumeUse {
+            name: Some("rows".to_owned()),
+            ..VolumeUse::default()
+        }),
+        target: "/data".to_owned(),
+        read_only: false,
+    });
+    spec.labels.insert(STANDBY.label.into(), "5s".into());
+    edit(&mut spec);
+    world.create(spec);
+    world.run(10);
+    list_volume(world, 1);
+    refresh(world, 5);
+    assert_eq!(copies(world), [(2, true)]);
+}
+
+fn list_volume(world: &mut World, node: u128) {
+    world.edit_node(node, |node| {
+        node.description.volumes = vec!["rows".to_owned()]
+    });
+}
+
+/// Ends the running calls for which `respond` has an output.
+fn serve(world: &mut World, respond: impl Fn(&World, &Call) -> Option<Result<Output, CallError>>) {
+    for (id, call) in world.calls.clone() {
+        if let Some(result) = respond(world, &call) {
+            world.calls.remove(&id);
+            world.decider.call_ended(&id, result, world.facts.now);
+        }
+    }
+    world.run(1);
+}
+
+/// Lets all refreshes succeed for some seconds.
+pub(crate) fn refresh(world: &mut World, seconds: u64) {
+    for _ in 0..seconds {
+        serve(world, |world, call| {
+            let capture = StandbyCapture {
+                at: world.facts.now,
+                wall: world.facts.wall,
+                origin: 1,
+            };
+            let output = Output::Standby(StandbyOutput::Refreshed(capture, Duration::ZERO));
+            matches!(call, Call::Standby(_, StandbyStep::Refresh(_))).then_some(Ok(output))
+        });
+    }
+}
+
+fn install(world: &mut World, was_found: bool) {
+    let output = Output::Standby(StandbyOutput::Installed(was_found));
+    serve(world, |_, call| {
+        matches!(call, Call::Standby(_, StandbyStep::Install)).then(|| Ok(output.clone()))
+    });
+    world.run(5);
+}
+
+/// The node of each active copy, and whether that has data.
+fn copies(world: &World) -> Vec<(u128, bool)> {
+    let active = standby::active(&world.state);
+    active
+        .map(|copy| (copy.node.bits(), copy.capture.is_some()))
+        .collect()
+}
+
+fn running_on(world: &World) -> Vec<u128> {
+    let tasks = world.state.tasks();
+    let running = tasks.filter(|task| [task.desired, task.status.state] == [TaskState::Running; 2]);
+    running.filter_map(|task| Some(task.node?.bits())).collect()
+}
+
+fn promote(world: &mut World) {
+    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let outcome = world.apply(standby::promotion(&world.state, copy, world.facts.now));
+    assert!(outcome.is_fully_applied(), "{outcome:?}");
+    world.run(5);
+}
+
+#[test]
+fn a_copy_on_a_lost_node_ends_only_once_its_replacement_has_the_data() {
+    let mut world = world_with(|_| {});
+    world.turn(2, NodeState::Down);
+    world.run(50);
+    assert_eq!(copies(&world), [(2, true)]);
+
+    world.run(90);
+    assert_eq!(copies(&world), [(2, true), (3, false)]);
+    assert!(world.names().contains(&"standby-stale"));
+    assert_eq!(world.state.reloaded(), world.state);
+
+    refresh(&mut world, 3);
+    assert_eq!(copies(&world), [(3, true)]);
+    assert!(!world.names().contains(&"standby-stale"));
+}
+
+#[test]
+fn a_promotion_survives_its_leader_and_the_return_of_the_source() {
+    let mut world = world_with(|_| {});
+    let refusal = standby::promotable(&world.state, "rows").unwrap_err();
+    assert!(refusal.to_string().contains("skep volume move rows"));
+
+    world.turn(1, NodeState::Down);
+    world.run(300);
+    assert!(world.names().contains(&"standby-available"));
+    promote(&mut world);
+    world.elect();
+    world.turn(1, NodeState::Up);
+    world.run(10);
+    assert_eq!(running_on(&world), [0; 0]);
+
+    install(&mut world, true);
+    list_volume(&mut world, 2);
+    refresh(&mut world, 5);
+    assert_eq!(running_on(&world), [2]);
+    assert_eq!(copies(&world), [(1, true)]);
+    assert!(world.state.volume("rows").unwrap().copies[&NodeId::new(1)].outdated);
+}
+
+#[test]
+fn a_promotion_is_refused_if_the_source_has_returned_since_the_decision() {
+    let mut world = world_with(|_| {});
+    world.turn(1, NodeState::Down);
+    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let entry = standby::promotion(&world.state, copy, world.facts.now);
+    world.turn(1, NodeState::Up);
+    assert!(!world.apply(entry).is_fully_applied());
+    assert_eq!(running_on(&world), [1]);
+}
+
+#[test]
+fn no_task_starts_if_the_node_has_lost_the_promoted_copy() {
+    for has_older_copy in [false, true] {
+        let mut world = world_with(|_| {});
+        if has_older_copy {
+            list_volume(&mut world, 2);
+        }
+        world.turn(1, NodeState::Down);
+        promote(&mut world);
+        install(&mut world, false);
+        world.run(60);
+        assert_eq!(running_on(&world), [0; 0]);
+        assert!(
+            world.names().contains(&"volume-wait"),
+            "{:?}",
+            world.names()
+        );
+    }
+}
+
+#[test]
+fn the_leader_promotes_only_a_young_copy_of_a_fenced_service_that_asks_for_it() {
+    for (asks, is_fenced, idle_seconds, promotes) in [
+        (true, true, 0, true),
+        (false, true, 0, false),
+        (true, false, 0, false),
+        (true, true, 40, false),
+    ] {
+        let mut world = world_with(|spec| {
+            spec.task.fenced = is_fenced;
+            spec.lost_after = Some(Duration::from_secs(10));
+            spec.labels
+                .extend(asks.then(|| (STANDBY_FAILOVER.label.into(), "30s".into())));
+        });
+        world.run(idle_seconds);
+        world.turn(1, NodeState::Down);
+        world.run(20);
+        assert_eq!(copies(&world), [(2, true)], "the lease has not ended");
+
+        world.run(20);
+        install(&mut world, true);
+        assert_eq!(
+            running_on(&world) == [2],
+            promotes,
+            "{asks} {is_fenced} {idle_seconds}"
+        );
+    }
+}
+
+#[test]
+fn a_copy_outlives_its_service_while_the_source_is_lost() {
+    let mut world = world_with(|_| {});
+    world.turn(1, NodeState::Down);
+    let mut service = skep_proto::service::Service::clone(&world.service("db"));
+    service.removed = Some(world.facts.now);
+    world.change(Change::PutService(service.into()));
+    world.run(10);
+    assert_eq!(copies(&world), [(2, true)]);
+
+    world.turn(1, NodeState::Up);
+    world.run(10);
+    assert_eq!(copies(&world), []);
+}
+
+#[test]
+fn a_reboot_waits_for_the_switch_and_fails_with_it() {
+    for succeeds in [true, false] {
+        let mut world = world_with(|_| {});
+        let request = TurnRequest {
+            id: RequestId::new(1),
+            node: NodeId::new(1),
+            stop: Stop::Reboot,
+            force: false,
+            timeout: Duration::from_secs(200),
+            with_image_volumes: BTreeSet::new(),
+        };
+        world.operate(requests::queue(&world.state, request, world.facts.now).unwrap());
+        let phase = |world: &World| world.state.turn(NodeId::new(1)).unwrap().phase;
+        world.run(5);
+        assert_eq!(phase(&world), TurnPhase::Evacuating);
+
+        for _ in 0..5 {
+            serve(&mut world, |_, call| match call {
+                Call::Move(_, MoveStep::Finish) if !succeeds => {
+                    Some(Err(CallError::new(ErrorKind::Refused, "no space")))
+                }
+                Call::Move(_, MoveStep::Copy | MoveStep::Finish | MoveStep::Reopen) => {
+                    Some(Ok(Output::PhaseDone))
+                }
+                _ => None,
+            });
+        }
+        if succeeds {
+            list_volume(&mut world, 2);
+            world.run(2);
+            assert_eq!(
+                phase(&world),
+                TurnPhase::Evacuating,
+                "the new task has not proved itself"
+            );
+        }
+        refresh(&mut world, 12);
+
+        let expected = if succeeds {
+            (TurnPhase::Ready, 2, 1)
+        } else {
+            (TurnPhase::Failed, 1, 2)
+        };
+        assert_eq!(phase(&world), expected.0);
+        assert_eq!(running_on(&world), [expected.1]);
+        assert_eq!(copies(&world), [(expected.2, true)]);
+    }
+}
+
+#[test]
+fn a_copy_leaves_a_drained_node() {
+    let mut world = world_with(|_| {});
+    world.edit_node(2, |node| node.spec.availability = Availability::Drain);
+    refresh(&mut world, 8);
+    assert_eq!(copies(&world), [(3, true)]);
+}

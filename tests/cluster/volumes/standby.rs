@@ -1,0 +1,365 @@
+//! Databases under writes that switch to their standby copy: after the loss of their node, and before a planned stop.
+//!
+//! A client beside each database inserts numbered rows, and appends each committed one to `$OUT/committed` as `ID|TASK|TIME`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::Value;
+use skep_harness::cluster::Cluster;
+use skep_harness::{packages, programs};
+use tempfile::TempDir;
+
+use crate::SKEP;
+use crate::backups::databases::image;
+use crate::backups::site::{VOLUMES, mount_disk};
+use crate::services::programs::load_image;
+use crate::volumes::shared_disk::{lines, reporting, reports};
+
+const MANAGER: &str = "node-1";
+
+struct Database {
+    image: &'static str,
+    start: &'static str,
+    /// Prints all rows, and fails if the database is damaged.
+    rows: &'static str,
+}
+
+/// Its log is on a volume of its own, so a copy works only if both volumes are from one instant.
+const POSTGRES: Database = Database {
+    image: "postgres:15",
+    start: r#"set -e; PATH=/usr/lib/postgresql/15/bin:$PATH; export PGDATA=/rows/db PGHOST=/tmp
+if test ! -d $PGDATA; then
+  initdb --auth=trust --no-locale --no-sync --wal-segsize=1 --waldir=/tmp/wal
+  echo 'create table kept (id bigserial primary key, task text, at bigint)' | postgres --single postgres
+fi
+insert="insert into kept (task, at) values ('$TASK', extract(epoch from clock_timestamp()) * 1000) returning *;"
+while :; do while echo "$insert"; do sleep 0.01; done | psql -Atq >>$OUT/committed 2>/dev/null || sleep 0.05; done &
+exec postgres -c listen_addresses= -c unix_socket_directories=/tmp -c jit=off -c shared_buffers=8MB"#,
+    rows: "/usr/lib/postgresql/15/bin/psql -h /tmp -Atc 'select * from kept'",
+};
+
+const SQLITE: Database = Database {
+    image: "localhost/sqlite:1",
+    start: r#"trap exit TERM
+sqlite3 /rows/db 'pragma journal_mode = wal; create table if not exists kept (id integer primary key, task, at)'
+insert="insert into kept (task, at) values ('$TASK', cast((julianday() - 2440587.5) * 86400000 as integer));
+select * from kept where id = last_insert_rowid();"
+while echo "$insert"; do sleep 0.01; done | sqlite3 -cmd '.timeout 9000' /rows/db >>$OUT/committed &
+wait"#,
+    rows: r#"sql() { sqlite3 -cmd '.timeout 9000' /rows/db "$1"; }
+test "$(sql 'pragma integrity_check')" = ok && sql 'select * from kept'"#,
+};
+
+struct Scene {
+    cluster: Cluster,
+    database: &'static Database,
+    nodes: usize,
+    out: TempDir,
+}
+
+fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+    now.as_millis().try_into().unwrap()
+}
+
+impl Scene {
+    /// Starts the database on node-2, with its standby copy on node-3. Any other worker is paused.
+    fn new(cluster: Cluster, database: &'static Database, flags: &str) -> Self {
+        let scene = Self {
+            nodes: cluster.ready(),
+            cluster,
+            database,
+            out: reports(),
+        };
+        for worker in 3..=scene.nodes {
+            scene.ok(&format!("node update --availability pause node-{worker}"));
+        }
+        let create = format!(
+            "service create -d --name db --standby 1s --constraint node.role==worker --update-monitor 1s --backup-max-pause 20s \
+             --env TASK={{{{.Task.ID}}}} --mount source=rows,target=/rows {flags} {} {} sh -c",
+            reporting(scene.out.path()),
+            database.image
+        );
+        let create = Vec::from_iter(create.split_whitespace().chain([database.start]));
+        scene.cluster.skep(MANAGER, &create);
+        scene.commits_on("node-2");
+
+        scene.status_says("no other node is active");
+        scene.ok("node update --availability active node-3");
+        scene
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.cluster.skep_ok(MANAGER, line)
+    }
+
+    fn fails(&self, line: &str, expected: &str) {
+        let output = self.cluster.skep_output(MANAGER, line);
+        assert!(
+            output.code != 0 && output.err.contains(expected),
+            "{output:?}"
+        );
+    }
+
+    fn status_says(&self, text: &str) {
+        self.cluster.until(&format!("status says: {text}"), || {
+            let status = self.cluster.skep_output(MANAGER, "status --format json");
+            status.out.contains(text)
+        });
+    }
+
+    fn committed(&self) -> Vec<String> {
+        lines(&self.out.path().join("committed"))
+    }
+
+    fn commits_on(&self, node: &str) {
+        let mut task = String::new();
+        self.cluster.until(&format!("it runs on {node}"), || {
+            let running = self.cluster.running(MANAGER, "db");
+            let found = running.iter().find(|task| task["node"] == node);
+            found
+                .inspect(|found| task = found["id"].as_str().unwrap().to_owned())
+                .is_some()
+        });
+        let count = || {
+            self.committed()
+                .iter()
+                .filter(|row| row.contains(&task))
+                .count()
+        };
+        let before = count();
+        self.cluster.until("it commits", || count() > before + 10);
+    }
+
+    fn copy(&self, node: &str, status: &str) -> Option<Value> {
+        let copies = self
+            .cluster
+            .try_list(MANAGER, &["volume", "ls", "--cluster"])?;
+        let is_it = |copy: &Value| {
+            copy["name"] == "rows" && copy["node"] == node && copy["status"] == status
+        };
+        copies.into_iter().find(is_it)
+    }
+
+    /// Returns the time before which the standby copy on a node is said to have all writes.
+    fn captured_ms(&self, node: &str) -> Option<u64> {
+        let copy = self.copy(node, "standby")?;
+        let time: jiff::Timestamp = copy["captured"].as_str()?.parse().ok()?;
+        time.as_millisecond().try_into().ok()
+    }
+
+    fn refreshes(&self, node: &str) {
+        let since = now_ms();
+        self.cluster
+            .until(&format!("the standby copy on {node} is refreshed"), || {
+                self.captured_ms(node) > Some(since)
+            });
+    }
+
+    /// Returns the committed rows that the database lacks.
+    fn missing(&self) -> Vec<String> {
+        let mut committed = self.committed();
+        // The client may be writing the last line.
+        committed.pop();
+        let select = ["task", "exec", "db", "sh", "-c", self.database.rows];
+        let rows = self.cluster.skep(MANAGER, &select);
+        let rows = BTreeSet::from_iter(rows.lines());
+        committed.retain(|row| !rows.contains(row.as_str()));
+        committed
+    }
+
+    /// Checks that only the last rows of a task are missing, and none that was committed before `captured_ms`.
+    fn lacks_only_rows_after(&self, captured_ms: u64) -> Vec<String> {
+        let missing = self.missing();
+        let field = |row: &str, index| row.split('|').nth(index).unwrap().to_owned();
+        let mut by_task: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for row in self.committed() {
+            by_task.entry(field(&row, 1)).or_default().push(row);
+        }
+        if let Some(first) = missing.first() {
+            assert!(by_task[&field(first, 1)].ends_with(&missing), "{missing:?}");
+        }
+        // A row has the time of its insert, and was committed before the next one got its time.
+        if let Some(second) = missing.get(1) {
+            let at: u64 = field(second, 2).parse().unwrap();
+            assert!(at >= captured_ms, "{second} is from before {captured_ms}");
+        }
+        missing
+    }
+
+    fn restart(&self, node: &str) {
+        self.cluster.start(node);
+        self.cluster
+            .until("all nodes are up", || self.cluster.ready() == self.nodes);
+    }
+}
+
+fn postgres(workers: usize) -> Scene {
+    let cluster = Cluster::up(SKEP, 1, workers);
+    load_image(&cluster, &programs::postgres());
+    Scene::new(cluster, &POSTGRES, "--mount source=wal,target=/tmp")
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
+    let scene = postgres(2);
+    let lab = &scene.cluster.lab;
+    scene.refreshes("node-3");
+    scene.fails("volume promote rows", "skep volume move rows");
+    assert!(
+        !scene
+            .cluster
+            .skep_ok("node-3", "volume ls")
+            .contains("rows")
+    );
+
+    // At this interval, a refresh is usually under way.
+    for victim in ["node-3", MANAGER, "node-2"] {
+        lab.kill_daemon(victim).unwrap();
+        scene
+            .cluster
+            .until("the daemon is gone", || !scene.cluster.listens(victim));
+        scene.restart(victim);
+        scene.refreshes("node-3");
+    }
+    scene.commits_on("node-2");
+
+    lab.kill("node-2").unwrap();
+    scene.status_says("skep volume promote rows");
+    let captured_ms = scene.captured_ms("node-3").unwrap();
+    let promoted = scene.cluster.skep_output(MANAGER, "volume promote rows");
+    assert!(
+        promoted.code == 0 && promoted.err.contains("has all writes before"),
+        "{promoted:?}"
+    );
+    scene.commits_on("node-3");
+    let lost = scene.lacks_only_rows_after(captured_ms);
+
+    // The old copy stays beside the new standby copy.
+    scene.restart("node-2");
+    scene.refreshes("node-2");
+    assert!(scene.copy("node-2", "outdated").is_some());
+    scene
+        .cluster
+        .skep_ok("node-2", "volume prune --all --force");
+    assert_eq!(scene.cluster.skep_ok("node-2", "container ls -q"), "");
+    assert_eq!(scene.missing(), lost);
+
+    // A promotion back renames it.
+    lab.kill("node-3").unwrap();
+    scene.status_says("standby-available");
+    scene.ok("volume promote wal");
+    scene.commits_on("node-2");
+    let names = scene.cluster.skep_ok("node-2", "volume ls");
+    assert!(names.contains("rows.outdated-"), "{names}");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn postgres_keeps_every_row_through_planned_switches() {
+    let scene = postgres(2);
+    scene.refreshes("node-3");
+    scene.refreshes("node-3");
+    let plan = scene.ok("node drain --plan node-2");
+    assert!(
+        plan.contains("switching volume rows, wal and its tasks to node-3"),
+        "{plan}"
+    );
+    scene.ok("node drain --wait node-2");
+    scene.commits_on("node-3");
+    assert_eq!(scene.missing(), [""; 0]);
+
+    scene.ok("node update --availability active node-2");
+    scene.refreshes("node-2");
+    scene.ok("node maintain node-3 -- true");
+    scene.commits_on("node-2");
+    assert_eq!(scene.missing(), [""; 0]);
+    scene.refreshes("node-3");
+
+    // The source dies in the middle of a switch, which must have left the standby copy whole.
+    scene.ok(
+        "service create --name reader --constraint node.role==worker --stop-grace-period 10m --update-monitor 1s \
+         --mount source=rows,target=/rows,readonly postgres:15 sleep 3600",
+    );
+    scene.refreshes("node-3");
+    scene.ok("volume move --detach rows --to node-3");
+    scene.cluster.until("the database has stopped", || {
+        scene.cluster.running(MANAGER, "db").is_empty()
+    });
+    scene.cluster.lab.kill("node-2").unwrap();
+    scene.status_says("standby-available");
+    let captured_ms = scene.captured_ms("node-3").unwrap();
+    scene.ok("volume promote rows");
+    scene.commits_on("node-3");
+    scene.lacks_only_rows_after(captured_ms);
+
+    scene.restart("node-2");
+    scene.refreshes("node-2");
+    scene.ok("service update --detach --standby auto db");
+    scene.cluster.until("nothing is left of the copies", || {
+        let find =
+            format!("find {VOLUMES}/.standby {VOLUMES}/.backups/standby -mindepth 1 -maxdepth 1");
+        ["node-2", "node-3"].map(|node| scene.cluster.shell(node, &find)) == ["", ""]
+    });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn sqlite_on_xfs_leaves_a_full_standby_node_and_fails_over_by_itself() {
+    let files = tempfile::tempdir_in(packages::cache()).unwrap();
+    let cluster = Cluster::up(SKEP, 1, 3);
+    for (node, kind, size) in [
+        ("node-2", "xfs", "400M"),
+        ("node-3", "ext4", "32M"),
+        ("node-4", "xfs", "400M"),
+    ] {
+        mount_disk(&cluster, files.path(), node, kind, size);
+    }
+    cluster.until("all nodes are up", || cluster.ready() == 4);
+    let archive = files.path().join("sqlite.tar");
+    fs::write(
+        &archive,
+        image(SQLITE.image, &["sqlite3", "dash", "coreutils"]),
+    )
+    .unwrap();
+    load_image(&cluster, &archive);
+
+    let scene = Scene::new(
+        cluster,
+        &SQLITE,
+        "--on-partition stop --lost-after 5s --standby-failover 2m",
+    );
+    scene.fails(
+        "service update --on-partition keep db",
+        "--on-partition stop",
+    );
+    scene.refreshes("node-3");
+    let fill = format!("head -c 40M /dev/urandom >{VOLUMES}/rows/_data/large");
+    scene.cluster.shell("node-2", &fill);
+    scene.cluster.until("the copy does not fit", || {
+        let copy = scene.copy("node-3", "standby").unwrap();
+        copy["error"].as_str().unwrap().contains("not enough space")
+    });
+    scene.ok("node update --availability active node-4");
+    scene.refreshes("node-4");
+    scene.cluster.until("the first copy is gone", || {
+        scene.copy("node-3", "standby").is_none()
+    });
+
+    // The old task goes on writing until its lease ends.
+    scene.cluster.lab.cut("node-2").unwrap();
+    scene.status_says("standby-available");
+    let captured_ms = scene.captured_ms("node-4").unwrap();
+    scene.commits_on("node-4");
+    assert!(!scene.lacks_only_rows_after(captured_ms).is_empty());
+
+    scene.cluster.lab.heal("node-2").unwrap();
+    scene.refreshes("node-2");
+    let committed = scene.committed();
+    let mut writers = Vec::from_iter(committed.iter().filter_map(|row| row.split('|').nth(1)));
+    writers.dedup();
+    assert_eq!(writers.len(), 2, "{writers:?}");
+}
