@@ -280,6 +280,10 @@ impl Backups for Control {
                 "the command is longer than 16 KiB",
             ));
         }
+        if message.standby {
+            let started = self.start_standby_drill(id, message).await;
+            return started.map(Response::new);
+        }
         // A mistyped name fails before the repository is read.
         service_and_slot(&self.read().await?, &message.service)?;
 
@@ -464,6 +468,61 @@ fn plan_restore(
 }
 
 impl Control {
+    async fn start_standby_drill(
+        &self,
+        id: RequestId,
+        message: &wire::StartRestoreRequest,
+    ) -> Result<wire::StartRestoreResponse, Status> {
+        let has_target = [&message.node, &message.backup, &message.from];
+        if !message.drill || has_target.iter().any(|text| !text.is_empty()) {
+            return Err(Status::invalid_argument(
+                "standby: it applies only to a drill without a node, a backup or another service",
+            ));
+        }
+        let now = self.store.now();
+        let plan = |state: &State| {
+            let (service, slot) = service_and_slot(state, &message.service)?;
+            let slot = slot.map_or(Ok(1), str::parse);
+            let slot =
+                slot.map_err(|_| Status::invalid_argument("expected SERVICE or SERVICE.SLOT"))?;
+            let timeout = Duration::from_millis(message.start_timeout_ms);
+            let planned = switch::plan_standby_drill(
+                state,
+                &service,
+                slot,
+                message.command.clone(),
+                timeout,
+                now,
+            );
+            planned.map_err(|reason| {
+                Status::failed_precondition(format!(
+                    "cannot drill the standby copy of {}: {reason}",
+                    message.service
+                ))
+            })
+        };
+
+        let state = self.read().await?;
+        // A client takes the node and the age from its dry run.
+        if state.answered(id).is_some() {
+            return Ok(wire::StartRestoreResponse::default());
+        }
+        let (restore, capture) = plan(&state)?;
+        if !message.dry_run {
+            let start = |state: &State| {
+                Ok(vec![
+                    Edit::Restore(id, Some(Arc::new(plan(state)?.0))).into(),
+                ])
+            };
+            self.change_backups(&message.request, &start).await?;
+        }
+        Ok(wire::StartRestoreResponse {
+            node: state.host(restore.node),
+            age_ms: millis(capture.age(now, wall_time())),
+            ..Default::default()
+        })
+    }
+
     fn backup_calls(&self) -> BackupCalls {
         BackupCalls::new(self.store.clone(), self.nodes.clone())
     }

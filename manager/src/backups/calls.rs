@@ -28,6 +28,7 @@ use crate::plan::own_images::cluster_only;
 use crate::raft::Published;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::record::backups::{millis, read_saved};
+use crate::record::write_standby;
 use crate::recovery::Backup;
 use crate::rpc::errors;
 use crate::state::State;
@@ -599,8 +600,24 @@ impl BackupCalls {
         is_retry: bool,
     ) -> Result<BackupOutput, Status> {
         let (node, restore) = node_restore(&state, id, Phase::Fetching)?;
+        if let Some(standby) = state.restores().get(&id).and_then(|drill| drill.standby) {
+            let gone = || Status::failed_precondition("the standby copy has been removed");
+            let request = wire::FetchSnapshotRequest {
+                restore: Some(restore),
+                standby: Some(write_standby(
+                    state.standby(standby).ok_or_else(gone)?,
+                    node,
+                )),
+                ..Default::default()
+            };
+            drop(state);
+            let cloned = self.client(node).await?.fetch_snapshot(request).await?;
+            return Ok(BackupOutput::Fetched(cloned.into_inner().copies));
+        }
+
         let mut session = self.transfer_session(&state, Some(node), is_retry).await?;
         let request = wire::FetchSnapshotRequest {
+            standby: None,
             repository: session.repository,
             restore: Some(restore),
             snapshot: state

@@ -15,10 +15,12 @@ use super::Refusal;
 use super::catalog::Snapshot;
 use super::{binds, mapping, sources, unavailable};
 use crate::plan::volumes::{Subject, described};
-use crate::plan::{filter, volume_move};
+use crate::plan::{filter, standby, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::{Volume, is_wanted};
-use crate::state::{Change, Operation, State, VolumeOperation, VolumeUser, slot_volumes};
+use crate::state::{
+    Change, Operation, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes,
+};
 
 pub(super) const NO_LOAD_COMMAND: &str = "the backup is a dump; give the service a command that loads it, with --backup-load, and one that reads the result, with --backup-dump";
 
@@ -49,28 +51,13 @@ pub(crate) fn plan(
     let node = choose_node(state, &request, &replicas)?;
 
     let mut restore = Restore {
-        version: 0,
-        number: state.applied(),
-        service: service.spec.name.clone(),
         replicas,
-        node: node.id,
         backup: snapshot.id.clone(),
-        sources: BTreeMap::new(),
         is_drill: request.is_drill,
         command: request.command,
         start_timeout: request.start_timeout,
-        phase: Phase::Fetching,
-        since: now,
-        fetch_time: Duration::ZERO,
-        start_time: Duration::ZERO,
-        error: String::new(),
-        renamed: Vec::new(),
-        obstacle: String::new(),
-        stored_as: BTreeMap::new(),
         dump: snapshot.is_dump.then_some(DumpStage::Preparing),
-        trial: None,
-        readers: BTreeMap::new(),
-        missing_bytes: 0,
+        ..blank(state, service, node, now)
     };
     choose_sources(state, &mut restore, service, snapshot, node)?;
 
@@ -86,11 +73,8 @@ pub(crate) fn plan(
     }
 
     check_alone(state, &restore)?;
-    if (restore.is_drill || snapshot.is_dump)
-        && restore.command.is_empty()
-        && let Some(command) = options.drill_command.as_deref()
-    {
-        restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
+    if restore.is_drill || snapshot.is_dump {
+        default_command(&mut restore, service);
     }
     if restore.is_drill {
         if let Some(source) = missing(state, &restore).first() {
@@ -104,6 +88,86 @@ pub(crate) fn plan(
         switch(state, &restore)?;
     }
     Ok(restore)
+}
+
+fn blank(state: &State, service: &Service, node: &Node, now: ClusterTime) -> Restore {
+    Restore {
+        version: 0,
+        number: state.applied(),
+        service: service.spec.name.clone(),
+        replicas: Vec::new(),
+        node: node.id,
+        backup: String::new(),
+        sources: BTreeMap::new(),
+        is_drill: false,
+        command: Vec::new(),
+        start_timeout: Duration::ZERO,
+        phase: Phase::Fetching,
+        since: now,
+        fetch_time: Duration::ZERO,
+        start_time: Duration::ZERO,
+        error: String::new(),
+        renamed: Vec::new(),
+        obstacle: String::new(),
+        stored_as: BTreeMap::new(),
+        dump: None,
+        trial: None,
+        readers: BTreeMap::new(),
+        missing_bytes: 0,
+        standby: None,
+    }
+}
+
+fn default_command(restore: &mut Restore, service: &Service) {
+    let command = service.spec.options().backup.drill_command.as_deref();
+    if let Some(command) = command.filter(|_| restore.command.is_empty()) {
+        restore.command = ["/bin/sh", "-c", command].map(str::to_owned).into();
+    }
+}
+
+/// Returns the record of a drill on a clone of a slot's standby copy, and what that copy has.
+pub(crate) fn plan_standby_drill(
+    state: &State,
+    service: &Service,
+    slot: u32,
+    command: Vec<String>,
+    start_timeout: Duration,
+    now: ClusterTime,
+) -> Result<(Restore, StandbyCapture), Refusal> {
+    let user = VolumeUser::new(&service.spec.name, Slot::Replica(slot));
+    let copies = standby::active(state).filter(|copy| {
+        let users = standby::users(state, copy.source, &copy.volumes);
+        standby::responds(state, copy.node) && users.iter().any(|(other, _)| **other == user)
+    });
+    let copies = copies.filter_map(|copy| Some((copy, copy.capture?, state.node(copy.node)?)));
+    let Some((copy, capture, node)) = copies.max_by_key(|(_, capture, _)| capture.at) else {
+        return Err(Refusal(format!(
+            "{user} has no standby copy with data on a node that is up; see: skep volume ls --cluster"
+        )));
+    };
+    // A drill must not pass for a copy whose promotion would be refused.
+    if let Some(reason) = standby::obstacle(state, copy) {
+        return Err(Refusal(reason));
+    }
+
+    let written = mapping::written(state, service, user.slot, node).into_values();
+    let mut restore = Restore {
+        replicas: vec![slot],
+        sources: written
+            .filter(|name| copy.has(name))
+            .map(|name| (name, 0))
+            .collect(),
+        is_drill: true,
+        command,
+        start_timeout,
+        standby: Some(copy.id),
+        ..blank(state, service, node, now)
+    };
+    default_command(&mut restore, service);
+    check_alone(state, &restore)?;
+    check_drill(service, &restore, node)?;
+    check_updated(state, service, &restore.slots())?;
+    Ok((restore, capture))
 }
 
 /// Returns the numbers of the slots to restore. A global service has none.

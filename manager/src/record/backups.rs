@@ -282,6 +282,7 @@ fn write_restore(restore: &Restore) -> stored::BackupRestore {
         obstacle: restore.obstacle.clone(),
         stored_as: restore.stored_as.clone(),
         missing_bytes: restore.missing_bytes,
+        standby: restore.standby,
         dump: dump.map_or(0, |(_, number)| (*number).into()),
         trial: restore.trial.map(|trial| stored::BackupTrial {
             backup_time: trial.backup_time.unix_millis(),
@@ -318,6 +319,7 @@ fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
         obstacle: from.obstacle,
         stored_as: from.stored_as,
         missing_bytes: from.missing_bytes,
+        standby: from.standby,
         dump: dump.map(|(stage, _)| *stage),
         trial: from.trial.map(|trial| Trial {
             backup_time: WallTime::from_unix_millis(trial.backup_time),

@@ -36,6 +36,7 @@ use skep_proto::wire::{self, WireError, WireId};
 use crate::state::{Change, Entry, LogEntry, Object, Operation, SnapshotObject};
 use stored::Record;
 use stored::record::Content;
+pub(crate) use volumes::standby::write_standby;
 
 /// Version of the encoding of an [`Entry`] or an [`Object`].
 pub const VERSION: u32 = 1;

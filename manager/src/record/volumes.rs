@@ -1,6 +1,6 @@
 //! The stored form of the records of volumes, and of the operations on them.
 
-mod standby;
+pub(super) mod standby;
 
 use std::sync::Arc;
 

@@ -217,6 +217,8 @@ pub(crate) struct Restore {
     pub(crate) readers: BTreeMap<String, u32>,
     /// By how much a dump of the loaded data is smaller than the backup.
     pub(crate) missing_bytes: u64,
+    /// For a drill without a backup: the ID of the standby copy that its node clones.
+    pub(crate) standby: Option<u64>,
 }
 
 /// The steps of [`Phase::Fetching`] that turn a dump into new copies.

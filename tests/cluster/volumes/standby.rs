@@ -216,6 +216,31 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
             .contains("rows")
     );
 
+    // The drill has no client, because its task cannot write to the reports.
+    let rows = format!("test $({} | wc -l) -gt 10", POSTGRES.rows);
+    for (check, timeout, verdict) in [
+        (&*rows, "1m", "PASSED: the standby copy"),
+        ("false", "3s", "FAILED"),
+    ] {
+        let drill = [
+            "drill",
+            "restore",
+            "db",
+            "--standby",
+            "--start-timeout",
+            timeout,
+            "--",
+            "sh",
+            "-c",
+            check,
+        ];
+        let output = scene.cluster.attempt(MANAGER, &drill);
+        assert!(output.out.contains(verdict), "{output:?}");
+    }
+    scene.cluster.until("the clones are gone", || {
+        scene.cluster.skep_ok("node-3", "volume ls -q").is_empty()
+    });
+
     // At this interval, a refresh is usually under way.
     for victim in ["node-3", MANAGER, "node-2"] {
         lab.kill_daemon(victim).unwrap();

@@ -17,6 +17,7 @@ use skep_proto::validate;
 use skep_proto::wire;
 use skep_runtime::runtime::{Container, Mounted};
 use tokio::sync::OwnedMutexGuard;
+use tokio_util::sync::CancellationToken;
 
 use super::snapshot::Snapshot;
 use super::{
@@ -24,6 +25,7 @@ use super::{
     snapshot,
 };
 use crate::volumes::VolumeError;
+use crate::volumes::standby::StandbyCopy;
 
 const FETCHED: &str = "fetched";
 const INSTALLED: &str = "installed";
@@ -293,6 +295,30 @@ impl Restore {
             .map(|()| BTreeMap::new())
     }
 
+    /// Like [`Self::fetch`], for a drill of a standby copy on this node.
+    pub(crate) async fn clone_standby(
+        &self,
+        copy: StandbyCopy,
+    ) -> Result<BTreeMap<String, String>, BackupError> {
+        if self.step(Self::prepare).await? {
+            let cancelled = CancellationToken::new();
+            let _ends_the_copy = cancelled.clone().drop_guard();
+            let restore = self.clone();
+            blocking(move || {
+                let names = Vec::from_iter(restore.volumes().cloned());
+                let staged = restore.directory.join(STAGED);
+                restore
+                    .backups
+                    .0
+                    .volumes
+                    .clone_standby(&copy, &names, &staged, &cancelled)?;
+                restore.mark_fetched()
+            })
+            .await?;
+        }
+        self.step(Self::install_for_drill).await
+    }
+
     /// Returns whether the copies have yet to be downloaded.
     fn prepare(&self) -> Result<bool, BackupError> {
         if [FETCHED, INSTALLED]
@@ -431,6 +457,10 @@ impl Restore {
         for target in self.targets().keys() {
             sync(target)?;
         }
+        self.mark_fetched()
+    }
+
+    fn mark_fetched(&self) -> Result<(), BackupError> {
         let marker = self.directory.join(FETCHED);
         File::create(&marker).map_err(|error| BackupError::files("create", &marker, &error))?;
         sync(&self.directory)

@@ -139,32 +139,40 @@ impl StandbyDir {
         cancelled: &CancellationToken,
     ) -> Result<(), VolumeError> {
         let kept = self.generation(Generation::Kept);
-        let is_wanted = || {
-            if cancelled.is_cancelled() {
-                return Err(interrupted());
-            }
-            Ok(())
-        };
-        let mut copy_all = || {
-            let clones = mirror::can_clone(&kept, &kept);
-            for name in names {
-                let source = self.volume(Generation::Received, name).root;
-                if !clones {
-                    let bytes = read::measure(&source, cancelled)?;
-                    check_space(&kept, name, bytes, cancelled)?;
-                }
-                let mirror = refresh.mirrors.entry(name.clone()).or_default();
-                mirror.clones = clones;
-                let name = OsStr::new(name);
-                let updated = mirror.update(&source, &kept, name, Writers::Running, &is_wanted);
-                mirror.finish();
-                updated?;
-            }
-            io::Result::Ok(rustix::fs::syncfs(File::open(&kept)?)?)
-        };
-        copy_all().doing("update", &kept)?;
+        let received = self.generation(Generation::Received);
+        copy_volumes(&received, &kept, names, &mut refresh.mirrors, cancelled)
+            .doing("update", &kept)?;
         self.mark(Marker::Complete(Generation::Kept))
     }
+}
+
+/// Makes the volumes `names` in the directory `to` equal to those in `from`, and durable.
+fn copy_volumes(
+    from: &Path,
+    to: &Path,
+    names: &[String],
+    mirrors: &mut BTreeMap<String, Mirror>,
+    cancelled: &CancellationToken,
+) -> io::Result<()> {
+    let is_wanted = || {
+        if cancelled.is_cancelled() {
+            return Err(interrupted());
+        }
+        Ok(())
+    };
+    let clones = mirror::can_clone(from, to);
+    for name in names {
+        let source = from.join(name);
+        if !clones {
+            check_space(to, name, read::measure(&source, cancelled)?, cancelled)?;
+        }
+        let mirror = mirrors.entry(name.clone()).or_default();
+        mirror.clones = clones;
+        let updated = mirror.update(&source, to, OsStr::new(name), Writers::Running, &is_wanted);
+        mirror.finish();
+        updated?;
+    }
+    Ok(rustix::fs::syncfs(File::open(to)?)?)
 }
 
 /// Checks that the volume `name` of a generation can grow to `bytes`.
@@ -325,6 +333,24 @@ impl Volumes {
                 }
             }
             Ok(())
+        })
+    }
+
+    /// Copies some volumes of the complete generation, with their records, into the directory `to`. Blocks.
+    pub(crate) fn clone_standby(
+        &self,
+        copy: &StandbyCopy,
+        names: &[String],
+        to: &Path,
+        cancelled: &CancellationToken,
+    ) -> Result<(), VolumeError> {
+        self.with_standby(copy, |dir, _| {
+            let Some(Marker::Complete(generation)) = dir.marker()? else {
+                let missing = io::Error::other("the standby copy is not complete");
+                return Err(missing).doing("read", &dir.0);
+            };
+            let from = dir.generation(generation);
+            copy_volumes(&from, to, names, &mut BTreeMap::new(), cancelled).doing("clone", &from)
         })
     }
 

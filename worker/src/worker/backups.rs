@@ -7,6 +7,7 @@ use skep_proto::wire::node_backups_server::NodeBackups;
 use tonic::{Request, Response, Status};
 
 use super::Worker;
+use super::standby_copies::read_copy;
 use crate::backups::{Backups, Repository, Restore};
 use crate::cluster::images::ClusterImages;
 use crate::cluster::report::Outbox;
@@ -154,9 +155,14 @@ impl NodeBackups for BackupServer {
         request: Request<wire::FetchSnapshotRequest>,
     ) -> RpcResult<wire::FetchSnapshotResponse> {
         let message = self.admit(request)?;
-        let repository = self.repository(message.repository)?;
         let restore = Restore::open(&self.backups, message.restore.unwrap_or_default()).await?;
-        let copies = restore.fetch(&repository, &message.snapshot).await?;
+        let copies = if message.standby.is_some() {
+            let copy = read_copy(&self.transfer, message.standby)?;
+            restore.clone_standby(copy).await?
+        } else {
+            let repository = self.repository(message.repository)?;
+            restore.fetch(&repository, &message.snapshot).await?
+        };
         self.report_volumes().await?;
         Ok(Response::new(wire::FetchSnapshotResponse { copies }))
     }

@@ -34,25 +34,28 @@ fn invalid(error: impl std::fmt::Display) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
+pub(super) fn read_copy(
+    transfer: &TransferServer,
+    message: Option<wire::StandbyCopy>,
+) -> Result<StandbyCopy, Status> {
+    let message = message.unwrap_or_default();
+    if transfer.node().map(WireId::to_bytes) != Some(message.receiver) {
+        return Err(Status::aborted("another node has this address now"));
+    }
+    for name in &message.volumes {
+        validate::volume_name("volumes", name).map_err(invalid)?;
+    }
+    Ok(StandbyCopy {
+        id: message.id,
+        source: wire::id(&message.source, "source").map_err(invalid)?,
+        volumes: message.volumes,
+    })
+}
+
 impl StandbyServer {
     fn admit<T>(&self, request: Request<T>) -> Result<T, Status> {
         self.transfer.admit_manager(&request)?;
         Ok(request.into_inner())
-    }
-
-    fn copy(&self, message: Option<wire::StandbyCopy>) -> Result<StandbyCopy, Status> {
-        let message = message.unwrap_or_default();
-        if self.transfer.node().map(WireId::to_bytes) != Some(message.receiver) {
-            return Err(Status::aborted("another node has this address now"));
-        }
-        for name in &message.volumes {
-            validate::volume_name("volumes", name).map_err(invalid)?;
-        }
-        Ok(StandbyCopy {
-            id: message.id,
-            source: wire::id(&message.source, "source").map_err(invalid)?,
-            volumes: message.volumes,
-        })
     }
 }
 
@@ -63,7 +66,7 @@ impl NodeStandbyCopies for StandbyServer {
         request: Request<wire::StandbyRefresh>,
     ) -> RpcResult<wire::StandbyResponse> {
         let refresh = self.admit(request)?;
-        let copy = self.copy(refresh.copy)?;
+        let copy = read_copy(&self.transfer, refresh.copy)?;
         self.transfer.begin_refresh(copy, refresh.id).await?;
         Ok(Response::new(wire::StandbyResponse::default()))
     }
@@ -74,7 +77,7 @@ impl NodeStandbyCopies for StandbyServer {
     ) -> RpcResult<wire::SendCaptureResponse> {
         let message = self.admit(request)?;
         let refresh = message.refresh.unwrap_or_default();
-        let copy = self.copy(refresh.copy)?;
+        let copy = read_copy(&self.transfer, refresh.copy)?;
         let target = wire::message(message.target, "target").map_err(invalid)?;
 
         let max_pause = Duration::from_millis(message.max_pause_ms);
@@ -101,7 +104,7 @@ impl NodeStandbyCopies for StandbyServer {
         request: Request<wire::StandbyRefresh>,
     ) -> RpcResult<wire::StandbyResponse> {
         let refresh = self.admit(request)?;
-        let copy = self.copy(refresh.copy)?;
+        let copy = read_copy(&self.transfer, refresh.copy)?;
         self.transfer.commit_refresh(copy, refresh.id).await?;
         Ok(Response::new(wire::StandbyResponse::default()))
     }
@@ -111,7 +114,7 @@ impl NodeStandbyCopies for StandbyServer {
         request: Request<wire::InstallStandbyRequest>,
     ) -> RpcResult<wire::StandbyResponse> {
         let message = self.admit(request)?;
-        let copy = self.copy(message.copy)?;
+        let copy = read_copy(&self.transfer, message.copy)?;
         for volume in &message.volumes {
             for name in [&volume.name, &volume.new_name, &volume.former_name] {
                 validate::volume_name("volumes", name).map_err(invalid)?;
@@ -125,7 +128,7 @@ impl NodeStandbyCopies for StandbyServer {
         &self,
         request: Request<wire::StandbyCopy>,
     ) -> RpcResult<wire::StandbyResponse> {
-        let copy = self.copy(Some(self.admit(request)?))?;
+        let copy = read_copy(&self.transfer, Some(self.admit(request)?))?;
         self.transfer.remove_standby(copy).await?;
         Ok(Response::new(wire::StandbyResponse::default()))
     }
@@ -135,7 +138,7 @@ impl NodeStandbyCopies for StandbyServer {
         request: Request<wire::EndCapturesRequest>,
     ) -> RpcResult<wire::EndCapturesResponse> {
         let message = self.admit(request)?;
-        let copy = self.copy(message.copy)?;
+        let copy = read_copy(&self.transfer, message.copy)?;
         if !message.keeps_staging {
             self.backups.discard_standby_staging(&copy.volumes).await?;
         }

@@ -72,7 +72,8 @@ fn source_obstacle(state: &State, standby: &Standby) -> Option<String> {
     })
 }
 
-fn obstacle(state: &State, standby: &Standby) -> Option<String> {
+/// Returns why a copy could not be promoted even after the loss of its source.
+pub(crate) fn obstacle(state: &State, standby: &Standby) -> Option<String> {
     let host = state.host(standby.node);
     let Some(node) = state
         .node(standby.node)

@@ -2,7 +2,7 @@
 
 use skep_proto::ids::NodeId;
 use skep_proto::time::{ClusterTime, WallTime};
-use skep_proto::wire::{WireError, WireId, id};
+use skep_proto::wire::{self, WireError, WireId, id};
 
 use crate::record::stored::standby_operation::Kind;
 use crate::record::{stored, unknown_kind};
@@ -37,6 +37,16 @@ fn read_failure(from: stored::StandbyFailure) -> StandbyFailure {
     StandbyFailure {
         message: from.message,
         is_full: from.is_full,
+    }
+}
+
+/// Returns what names a standby copy in a request to the node `receiver`.
+pub(crate) fn write_standby(standby: &Standby, receiver: NodeId) -> wire::StandbyCopy {
+    wire::StandbyCopy {
+        id: standby.id,
+        source: standby.source.to_bytes(),
+        volumes: standby.volumes.clone(),
+        receiver: receiver.to_bytes(),
     }
 }
 

@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
+use skep_proto::wire;
 use skep_proto::wire::node_standby_copies_client::NodeStandbyCopiesClient;
-use skep_proto::wire::{self, WireId};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -14,6 +14,7 @@ use super::in_time;
 use crate::decision::{Output, StandbyOutput, StandbyStep};
 use crate::plan::standby;
 use crate::raft_store::{RaftStore, wall_time};
+use crate::record::write_standby;
 use crate::rpc::errors;
 use crate::state::volumes::aside_name;
 use crate::state::{Standby, StandbyCapture, StandbyPhase, State};
@@ -22,15 +23,6 @@ use crate::streams::NodeChannels;
 pub(crate) struct StandbyCalls {
     store: RaftStore,
     nodes: NodeChannels,
-}
-
-fn message(standby: &Standby, receiver: NodeId) -> wire::StandbyCopy {
-    wire::StandbyCopy {
-        id: standby.id,
-        source: standby.source.to_bytes(),
-        volumes: standby.volumes.clone(),
-        receiver: receiver.to_bytes(),
-    }
 }
 
 impl StandbyCalls {
@@ -80,7 +72,7 @@ impl StandbyCalls {
 
         let id = rand::random();
         let refresh = |receiver| wire::StandbyRefresh {
-            copy: Some(message(standby, receiver)),
+            copy: Some(write_standby(standby, receiver)),
             id,
         };
         let mut node = self.client(standby.node).await?;
@@ -123,7 +115,7 @@ impl StandbyCalls {
             former_name: aside_name(name, standby.id),
         });
         let request = wire::InstallStandbyRequest {
-            copy: Some(message(standby, standby.node)),
+            copy: Some(write_standby(standby, standby.node)),
             volumes: volumes.collect(),
         };
         let mut node = self.client(standby.node).await?;
@@ -143,7 +135,7 @@ impl StandbyCalls {
         if standby::responds(state, standby.source) {
             let mut others = standby::active(state);
             let request = wire::EndCapturesRequest {
-                copy: Some(message(standby, standby.source)),
+                copy: Some(write_standby(standby, standby.source)),
                 keeps_staging: others.any(|other| other.is_of(standby.source, &standby.volumes)),
             };
             drop(others);
@@ -165,7 +157,7 @@ impl StandbyCalls {
                     .await?
             {
                 let mut node = self.client(standby.node).await?;
-                in_time(node.remove_standby(message(standby, standby.node))).await?;
+                in_time(node.remove_standby(write_standby(standby, standby.node))).await?;
             }
         }
 

@@ -167,6 +167,9 @@ pub(crate) struct RestoreArgs {
 pub(crate) struct DrillArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
+    /// Check a clone of the service's standby copy, on the node of that copy.
+    #[arg(long, conflicts_with_all = ["node", "backup", "from"])]
+    pub(crate) standby: bool,
     /// Run this in the task until it succeeds [default: the service's --backup-drill-command, or its health check].
     #[arg(last = true)]
     pub(crate) command: Vec<String>,

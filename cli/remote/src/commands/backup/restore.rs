@@ -9,6 +9,7 @@ use anyhow::{Context, bail, ensure};
 use indicatif::HumanBytes;
 use skep_client::{request_id, rpc};
 use skep_deploy::rollout::result_of_error;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::node::Node;
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
@@ -49,7 +50,47 @@ struct Plan {
     missing: Vec<String>,
 }
 
+fn dry_run(args: &TargetArgs, command: Option<Vec<String>>) -> wire::StartRestoreRequest {
+    wire::StartRestoreRequest {
+        // It is also the ID of the restore.
+        request: request_id(),
+        service: args.service.clone(),
+        from: args.from.clone().unwrap_or_default(),
+        backup: args.backup.clone().unwrap_or_default(),
+        dry_run: true,
+        drill: command.is_some(),
+        command: command.unwrap_or_default(),
+        start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
+        ..Default::default()
+    }
+}
+
 impl Plan {
+    /// Has the leader choose the standby copy for a drill, and prints its node and its age.
+    async fn of_standby(client: &Client, args: DrillArgs) -> anyhow::Result<Self> {
+        let mut request = wire::StartRestoreRequest {
+            standby: true,
+            ..dry_run(&args.target, Some(args.command))
+        };
+        let planned = client.call(rpc::START_RESTORE, &request).await?;
+        // An earlier release ignores the field.
+        ensure!(planned.backup.is_none(), UpgradeNeeded(Feature::Standby));
+        output::line(&format!(
+            "The standby copy on {} is {} old.",
+            planned.node,
+            rounded(planned.age_ms)
+        ))?;
+
+        request.dry_run = false;
+        Ok(Self {
+            request,
+            node_reference: planned.node.clone(),
+            node: planned.node,
+            age_ms: planned.age_ms,
+            missing: Vec::new(),
+        })
+    }
+
     /// Has the leader choose the backup and the node, and prints them. A drill has a command, which may be empty.
     async fn new(
         client: &Client,
@@ -57,16 +98,8 @@ impl Plan {
         command: Option<Vec<String>>,
     ) -> anyhow::Result<Self> {
         let mut request = wire::StartRestoreRequest {
-            // It is also the ID of the restore.
-            request: request_id(),
-            service: args.service,
-            from: args.from.unwrap_or_default(),
-            node: node_lookup::reference(client, &args.node.unwrap_or_default()).await?,
-            backup: args.backup.unwrap_or_default(),
-            dry_run: true,
-            drill: command.is_some(),
-            command: command.unwrap_or_default(),
-            start_timeout_ms: u64::try_from(args.start_timeout.as_millis()).unwrap_or(u64::MAX),
+            node: node_lookup::reference(client, args.node.as_deref().unwrap_or_default()).await?,
+            ..dry_run(&args, command)
         };
         let planned = client.call(rpc::START_RESTORE, &request).await?;
         let entry = planned.backup.context("the manager named no backup")?;
@@ -168,6 +201,7 @@ impl Plan {
                 }
                 RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
                 _ if status.node_down => format!("Waiting for {node}, which is down"),
+                _ if self.request.standby => format!("Cloning the standby copy on {node}"),
                 _ if status.loading && !status.obstacle.is_empty() => {
                     format!(
                         "Loading the dump, after a failed attempt: {}",
@@ -232,7 +266,11 @@ pub(in crate::commands) async fn drill(
     args: DrillArgs,
 ) -> anyhow::Result<ExitCode> {
     let started = async {
-        let plan = Plan::new(client, args.target, Some(args.command)).await?;
+        let plan = if args.standby {
+            Plan::of_standby(client, args).await?
+        } else {
+            Plan::new(client, args.target, Some(args.command)).await?
+        };
         plan.start(client).await.map(|()| plan)
     };
     let plan = match started.await {
@@ -244,16 +282,24 @@ pub(in crate::commands) async fn drill(
     };
 
     let status = plan.watch(client).await?;
-    let (service, id) = (&plan.request.service, short(&plan.request.backup));
+    let service = &plan.request.service;
+    let (subject, fetch) = if plan.request.standby {
+        ("the standby copy".to_owned(), "clone")
+    } else {
+        (
+            format!("backup {}", short(&plan.request.backup)),
+            "download",
+        )
+    };
     if !status.error.is_empty() {
         output::line(&format!(
-            "FAILED: backup {id} of {service} did not pass: {}",
+            "FAILED: {subject} of {service} did not pass: {}",
             status.error
         ))?;
         return Ok(ExitCode::FAILURE);
     }
     output::line(&format!(
-        "PASSED: backup {id} of {service}, {} old, was restored and healthy in {} (download {}, start {}){}.",
+        "PASSED: {subject} of {service}, {} old, was restored and healthy in {} ({fetch} {}, start {}){}.",
         rounded(plan.age_ms),
         rounded(status.fetch_ms + status.start_ms),
         rounded(status.fetch_ms),
