@@ -35,5 +35,8 @@ fn a_refresh_that_keeps_the_earlier_capture_is_caught() {
     let mut broken = (1..10)
         .filter_map(|seed| simulate_with_standby(seed, bug).err())
         .flatten();
-    assert!(broken.any(|violation| violation.invariant == Invariant(43)));
+    assert!(
+        broken.any(|violation| violation.invariant == Invariant(43)
+            && violation.found.contains("lacks rows"))
+    );
 }

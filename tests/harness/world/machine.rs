@@ -243,6 +243,13 @@ impl Machine {
             .collect()
     }
 
+    /// Ends a container without its daemon, as its supervisor does at the end of a lease.
+    pub fn kill(&mut self, id: TaskId, now: u64) {
+        if let Some(held) = self.held.get_mut(&id) {
+            held.exits_at = Some(now);
+        }
+    }
+
     /// A task of its assignment.
     pub fn assigned(&self, id: TaskId) -> Option<&AssignedTask> {
         self.assignment.as_ref()?.tasks.get(&id).map(AsRef::as_ref)

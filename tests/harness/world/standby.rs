@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_manager::plan::fence;
 use skep_manager::plan::standby::{promotable, promotion};
 use skep_manager::state::{
     Change, Entry, LogEntry, Standby, StandbyCapture, StandbyPhase, State, VolumeUser,
@@ -17,7 +18,7 @@ use skep_proto::level::KNOWN;
 use skep_proto::node::{Availability, Node};
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::task::{LEASE, Slot, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::calls::{Response, failure};
@@ -61,6 +62,8 @@ pub(super) struct Oracle {
     copies: BTreeMap<u64, Option<Rows>>,
     /// The rows of each capture, by the standby and the times that its leader has stated.
     captures: BTreeMap<(u64, ClusterTime, WallTime), Rows>,
+    /// Until when each task may write. The simulated agents take no leases themselves.
+    leases: BTreeMap<TaskId, u64>,
     /// The node of the last promotion, until the database has written there.
     promoted_to: Option<NodeId>,
     summary: StandbySummary,
@@ -174,8 +177,29 @@ impl World {
         found
     }
 
+    /// Renews the leases of the database by the real rule, on the machines that a leader with a quorum reaches.
+    fn renew_leases(&mut self, number: u64) {
+        let manager = self.managers.get(&number);
+        if self.standby.is_none() || !manager.is_some_and(|manager| manager.is_confirmed(self.now))
+        {
+            return;
+        }
+        let mut tasks = self.database_tasks();
+        tasks.retain(|(node, task)| {
+            self.reaches(number, *node) && fence::grants(&self.newest, *node, *task)
+        });
+
+        let until = self.now + LEASE.as_secs() * 1000;
+        if let Some(oracle) = &mut self.standby {
+            oracle
+                .leases
+                .extend(tasks.into_iter().map(|(_, task)| (task, until)));
+        }
+    }
+
     /// Creates the database, keeps the nodes fit for it, and perhaps promotes its copy.
     pub(super) fn use_standby(&mut self, number: u64, leader: &mut Leader) {
+        self.renew_leases(number);
         let Some(oracle) = self
             .standby
             .as_ref()
@@ -226,10 +250,24 @@ impl World {
 
     /// Lets the database write. The second half of 43: two of its copies never have writers at once.
     pub(super) fn write_rows(&mut self) {
-        if self.standby.is_none() {
+        let Some(oracle) = &self.standby else {
             return;
+        };
+        let mut tasks = self.database_tasks();
+        for (node, task) in &tasks {
+            // A task that has yet to get its first lease has not started on a real node.
+            let is_over = match oracle.leases.get(task) {
+                Some(until) => *until <= self.now,
+                None => self
+                    .newest
+                    .task(*task)
+                    .is_none_or(|task| task.status.state.ended()),
+            };
+            if let Some(machine) = self.machines.get_mut(node).filter(|_| is_over) {
+                machine.kill(*task, self.now);
+            }
         }
-        let tasks = self.database_tasks();
+        tasks.retain(|(_, task)| oracle.leases.get(task) > Some(&self.now));
         if tasks.len() > 1 {
             self.note(43, Err(format!("these tasks write at once: {tasks:?}")));
         }
