@@ -26,7 +26,7 @@ use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, RecordTarget,
-    VolumeRequest,
+    StandbyOutput, StandbyStep, VolumeRequest,
 };
 pub(crate) use calls::{Calls, Progress};
 

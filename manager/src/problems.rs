@@ -22,6 +22,7 @@ mod routes;
 mod services;
 mod sites;
 mod slots;
+mod standby;
 #[cfg(test)]
 pub(crate) mod tests;
 
