@@ -128,8 +128,12 @@ fn an_outage_is_never_shown_as_current_and_a_redraw_disturbs_nothing() {
 
 #[test]
 fn the_cause_of_a_problem_is_beside_it() {
-    let cluster = Cluster::up(SKEP, 1, 0);
+    let cluster = Cluster::up(SKEP, 1, 1);
     load_busybox(&cluster);
+    cluster.skep_ok(
+        ON,
+        &format!("{CREATE} db --mount source=rows,target=/rows --standby 5s {BOX}"),
+    );
     let program = "[ $SLOT != 2 ] || { echo no database; exit 1; }; while :; do /bin/busybox seq 300; /bin/busybox sleep 0.5; done";
     let line = format!(
         "{CREATE} api -d --replicas 2 --restart-delay 1s --env SLOT={{{{.Task.Slot}}}} {BOX} /bin/busybox sh -c"
@@ -158,8 +162,11 @@ fn the_cause_of_a_problem_is_beside_it() {
         page.shows("main", "restarting");
         page.browser.screenshot("crash-loop");
 
+        page.go("volumes");
+        page.shows("main", "data from");
+
         page.go("routes");
-        page.shows("main", "shop.1@node-1");
+        page.shows("main", "shop.1@node-");
         assert!(page.browser.text("main").contains("redirect"));
         assert_eq!(page.browser.text("td .bad"), "");
         page.browser

@@ -31,7 +31,7 @@ const TONES = {
   ready: "good", running: "good", completed: "good", complete: "good", passed: "good", succeeded: "good", up: "good",
   down: "bad", failed: "bad", timed_out: "bad", rejected: "bad", orphaned: "bad", paused: "bad", rollback_paused: "bad",
   shutdown: "muted", remove: "muted", scheduled: "muted", stopped: "muted", critical: "bad",
-  current: "good", shared: "good", lost: "bad", unused: "muted", restarting: "bad", skipped: "muted",
+  current: "good", standby: "good", shared: "good", lost: "bad", unused: "muted", restarting: "bad", skipped: "muted",
 };
 
 /** Past the first page, the events stay as they were, so that new ones do not shift the rows. @type {any[]} */
@@ -355,7 +355,8 @@ function jobsView(jobs) {
 /** @type {(volumes: {copies: Record<string, any>[], waiting: {name: string, volume: string, reason: string}[]}) => Child} */
 function volumesView({ copies, waiting }) {
   const rows = copies.map((copy) => [copy.name, [copy.node, copy.nodeDown && [" ", coloured("down")]], coloured(copy.status),
-    copy.users.join(", "), copy.inUse && copy.nodeDown ? "unknown" : copy.inUse ? "in use" : time(copy.lastUse ?? 0)]);
+    copy.users.join(", "), copy.inUse && copy.nodeDown ? "unknown" : copy.inUse ? "in use"
+      : [copy.status === "standby" && copy.lastUse && "data from ", time(copy.lastUse)]]);
   return [
     waiting.length > 0 && [heading("Waiting for a volume"),
       table(["Task", "Volume", "Reason"], waiting.map(({ name, volume, reason }) => [name, volume, reason]), "")],
