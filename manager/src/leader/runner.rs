@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
+use skep_proto::time::ClusterTime;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tonic::{Code, Status};
@@ -16,7 +17,7 @@ use super::LiveState;
 use super::decide::{Actions, Decider};
 use super::monitor::ProblemMonitor;
 use crate::backups::calls::BackupCalls;
-use crate::decision::{Call, CallError, CallId, ErrorKind, Output, Proposal};
+use crate::decision::{Call, CallError, CallId, ErrorKind, Observations, Output, Proposal};
 use crate::images::calls::ImageCalls;
 use crate::metrics::{metrics, seconds_since};
 use crate::notify::calls::WebhookCalls;
@@ -91,28 +92,7 @@ impl Runner {
         let (state, now) = (self.store.stale(), self.store.now());
         forget_removed(&state, &self.live);
 
-        let mut observed = self
-            .decider
-            .observe(self.live.seen(instant, 0), now, wall_time());
-        observed.shutting_down = self.live.shutting_down();
-        observed.unresponsive = self.live.unresponsive(instant);
-        observed.reached = self.live.reached_nodes(instant);
-        observed.heard = self.live.last_heard(instant, now);
-        observed.stalled = self.live.stalled_nodes();
-        observed.probes = self.live.probes();
-        if state.encryption().next_stage().is_some() {
-            observed.encryption = self.live.encryption_reports();
-        }
-        if state.turns().any(|turn| turn.is_open()) {
-            observed.voters = self.store.voters(&state);
-            observed.boot_id = state
-                .active_turn()
-                .and_then(|turn| self.live.start_of(turn.node).boot_id);
-        }
-        observed.proxies = self.live.proxies().reports();
-        observed.dns = self.live.proxies().dns_report();
-        observed.image_copies = self.live.image_copies().recent(now);
-        observed.problems = self.monitor.latest();
+        let observed = self.observe(&state, instant, now);
         self.live.set_pulls(observed.pulls());
         let mut actions = self.decider.pass(&state, &observed);
         metrics().plans.observe(seconds_since(instant));
@@ -157,6 +137,32 @@ impl Runner {
                 .min()
                 .unwrap_or(MAX_SLEEP),
         )
+    }
+
+    fn observe(&self, state: &State, instant: Instant, now: ClusterTime) -> Observations {
+        let mut observed = self
+            .decider
+            .observe(self.live.seen(instant, 0), now, wall_time());
+        observed.shutting_down = self.live.shutting_down();
+        observed.unresponsive = self.live.unresponsive(instant);
+        observed.reached = self.live.reached_nodes(instant);
+        observed.heard = self.live.last_heard(instant, now);
+        observed.stalled = self.live.stalled_nodes();
+        observed.probes = self.live.probes();
+        if state.encryption().next_stage().is_some() {
+            observed.encryption = self.live.encryption_reports();
+        }
+        if state.turns().any(|turn| turn.is_open()) {
+            observed.voters = self.store.voters(state);
+            observed.boot_id = state
+                .active_turn()
+                .and_then(|turn| self.live.start_of(turn.node).boot_id);
+        }
+        observed.proxies = self.live.proxies().reports();
+        observed.dns = self.live.proxies().dns_report();
+        observed.image_copies = self.live.image_copies().recent(now);
+        observed.problems = self.monitor.latest();
+        observed
     }
 
     /// Proposes all entries of a pass at once, so that they share the writes to the log.

@@ -89,11 +89,16 @@ mod tests {
         assert!(advice.contains("--dns-provider cloudflare"), "{advice}");
 
         let mut changes = Labels::from([("traefik-https".into(), "websecure".into())]);
-        assert_eq!(with_wildcards(&state, changes.clone())[SETTING], "");
+        assert_eq!(
+            with_wildcards(&state, changes.clone())
+                .remove(SETTING)
+                .unwrap(),
+            ""
+        );
         changes.insert("dns-provider".into(), "cloudflare".into());
         changes.insert("dns-domain".into(), "a.example;b.example".into());
         assert_eq!(
-            with_wildcards(&state, changes)[SETTING],
+            with_wildcards(&state, changes).remove(SETTING).unwrap(),
             "*.a.example;*.b.example"
         );
     }

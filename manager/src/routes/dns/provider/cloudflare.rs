@@ -38,8 +38,10 @@ pub(super) struct Cloudflare {
     login: Login,
     zones: OnceCell<Vec<Zone>>,
     /// By the ID of the zone.
-    records: Mutex<BTreeMap<String, Result<Arc<Vec<Record>>, DnsError>>>,
+    records: Mutex<BTreeMap<String, Listing>>,
 }
+
+type Listing = Result<Arc<Vec<Record>>, DnsError>;
 
 enum Login {
     /// The token for records, and that for listing zones.
@@ -253,7 +255,7 @@ impl Cloudflare {
         })
     }
 
-    async fn all_records(&self, zone: &str) -> Result<Arc<Vec<Record>>, DnsError> {
+    async fn all_records(&self, zone: &str) -> Listing {
         let mut known = self.records.lock().await;
         if let Some(records) = known.get(zone) {
             return records.clone();
