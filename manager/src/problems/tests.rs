@@ -2,6 +2,7 @@
 
 mod access;
 mod availability;
+mod dns;
 mod repository;
 mod silent_tasks;
 mod standby;
@@ -630,15 +631,14 @@ const OF_ENCRYPTION: &[Case] = &[
 ];
 
 fn cases() -> impl Iterator<Item = &'static Case> {
-    let cases = OF_NODES
-        .iter()
-        .chain(OF_SERVICES)
-        .chain(availability::CASES)
+    let own = [OF_NODES, OF_SERVICES, OF_OTHER_OBJECTS, OF_ENCRYPTION];
+    own.into_iter()
+        .flatten()
         .chain(access::CASES)
+        .chain(availability::CASES)
+        .chain(dns::CASES)
         .chain(repository::CASES)
         .chain(standby::CASES)
-        .chain(OF_OTHER_OBJECTS);
-    cases.chain(OF_ENCRYPTION)
 }
 
 fn check(case: &Case) -> Result<(), String> {

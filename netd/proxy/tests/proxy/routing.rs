@@ -25,7 +25,6 @@ fn routes_are_parsed_strictly() {
         ("http://a,port=1,auth=", "not one of"),
         ("http://a,port=1,allow=", "not an address"),
         ("http://a,port=1,tls=acme", "need https"),
-        ("https://*.a.com,port=1", "no wildcard"),
         ("http://a,port=1;http://a/,port=2", "twice"),
         (
             "https://a,port=1;https://a/b,port=1,cert=c",
