@@ -109,6 +109,7 @@ fn services_and_nodes_show_their_history_and_every_page_fits_a_phone() {
         "create --name db --constraint node.hostname==node-2 --mount src=rows,dst=/rows skep/hello",
         "create --name agent --mode global skep/hello",
         "update --update-parallelism 4 --limit-memory 96m --env-add PASSWORD=sesame web",
+        "scale web=9",
     ] {
         cluster.skep_ok("node-1", &format!("service {line}"));
     }

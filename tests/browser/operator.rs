@@ -103,6 +103,8 @@ fn an_outage_is_never_shown_as_current_and_a_redraw_disturbs_nothing() {
             Math.abs(cell.getBoundingClientRect().top - top0) < 2]";
         assert_eq!(page.browser.run(kept), json!([true, true, true]));
 
+        page.shows("h1", "agent 2/3");
+
         page.go("status");
         page.shows("[data-node=node-3]", "no heartbeat; down for");
         let silence = page.browser.text("[data-problem=node-down] div");
@@ -169,6 +171,9 @@ fn the_cause_of_a_problem_is_beside_it() {
         page.shows("main", "shop.1@node-");
         assert!(page.browser.text("main").contains("redirect"));
         assert_eq!(page.browser.text("td .bad"), "");
+        let dns = "--dns-provider exec --dns-domain shop.test --dns-resolver 127.0.0.1 --dns-records on --dns-paused on";
+        cluster.shell(ON, &format!("echo EXEC_PATH=/bin/true >/run/dns.env; skep route config {dns} --dns-credentials /run/dns.env"));
+        page.shows("[data-label=\"DNS records\"]:not(:empty)", "paused");
         page.browser
             .run("const now = Date.now; Date.now = () => now() + 1e10; change({})");
         page.shows("td .bad", "expired");

@@ -110,9 +110,7 @@ impl<'a> DnsChallenge<'a> {
             if !has_failed && addresses.iter().any(|address| is_public(*address)) {
                 return Ok(None);
             }
-            // A CA issues few certificates for the same wildcard, so a host that nobody visits yet gets its own.
             if !addresses.is_empty()
-                && record.is_some_and(|record| record.issued.is_some())
                 && let Some(wildcard) = wildcard_of(&host)
                 && let Ok(found) = locate(&provider, &wildcard).await
             {

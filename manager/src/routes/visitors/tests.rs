@@ -155,6 +155,8 @@ fn the_last_address_stays_until_any_node_serves() {
         site.turn(number, NodeState::Down, 3);
     }
     assert_eq!(site.records, [3]);
+    let shown = crate::plan::routes::dns::describe(&site.world.state, "shop.example.com");
+    assert_eq!(shown, "192.0.2.3 (node-3)");
     site.turn(1, NodeState::Up, 3);
     assert_eq!(site.records, [1]);
 }

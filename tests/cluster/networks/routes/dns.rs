@@ -262,9 +262,11 @@ fn a_cname_delegates_the_challenge_of_a_domain_without_a_provider() {
     let certificate =
         || Client::new(&cluster, (ON, 443), "wiki.lan.example.test", &root).certificate();
     let first = certificate();
-    cluster.until("the challenge is removed", || {
-        !zone.dig("wiki.lan.example.test").is_empty()
-    });
+    assert!(
+        !cluster
+            .shell("outside", "cat /run/named.log")
+            .contains("_acme-challenge.wiki.lan.example.test' TXT")
+    );
     cluster.skep_ok(ON, "route renew wiki.lan.example.test");
     cluster.until("the certificate is renewed", || {
         assert!(!zone.dig("wiki.lan.example.test").is_empty());
