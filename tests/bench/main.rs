@@ -28,6 +28,7 @@ mod scale;
 mod service;
 mod skopeo;
 mod stack;
+mod standby;
 mod start;
 mod swarm;
 mod traffic;
@@ -81,6 +82,8 @@ const FIGURES: &[&str] = &[
     "big-context",
     "backups",
     "backup-pause",
+    "standby-ext4",
+    "standby-xfs",
     LONG,
 ];
 /// Takes an hour.
@@ -246,6 +249,11 @@ async fn several_nodes(
     }
     if selected("backup-pause") {
         lines.extend(backups::measure_pause().context("backup-pause")?);
+    }
+    for file_system in ["ext4", "xfs"] {
+        if selected(&format!("standby-{file_system}")) {
+            standby::measure(file_system, lines).context("standby")?;
+        }
     }
     if selected(LONG) {
         lines.extend(pauses::of_a_node().context("pauses of a node")?);

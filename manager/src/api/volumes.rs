@@ -160,7 +160,14 @@ impl Control {
         let now = self.store.now();
         let response = |node: NodeId, copy: Option<&Standby>| {
             let gap = copy.and_then(|copy| standby::gap(&state, copy, now, wall_time()));
+            let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
+            // The users are bound to the source until the promotion is committed.
+            let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
+            let users = nodes.flat_map(|node| standby::users(&state, node, volumes));
+            let services = users.filter(|(_, service)| !service.spec.mode.is_job());
+            let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.clone()));
             wire::PromoteStandbyResponse {
+                services: Vec::from_iter(services),
                 node: state.host(node),
                 node_id: node.to_bytes(),
                 source: copy.map(|copy| state.host(copy.source)).unwrap_or_default(),

@@ -141,7 +141,8 @@ fn assigned(state: &State, task: &Task) -> Option<AssignedTask> {
         spec: spec.clone(),
         desired,
         attachments: own_networks_first(state, spec, attachments.collect()),
-        drained: task.desired > TaskState::Running && state.times(task.id).drained,
+        // An orphaned task may still run when its node returns, and no plan drains a task that has ended.
+        drained: ended || task.desired > TaskState::Running && state.times(task.id).drained,
         auth: service.logins.of(&spec.container.image.name).cloned(),
         files,
     })

@@ -260,6 +260,7 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
         promoted.code == 0 && promoted.err.contains("has all writes before"),
         "{promoted:?}"
     );
+    assert_eq!(scene.cluster.running(MANAGER, "db")[0]["node"], "node-3");
     scene.commits_on("node-3");
     let lost = scene.lacks_only_rows_after(captured_ms);
 

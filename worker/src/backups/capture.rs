@@ -56,6 +56,17 @@ pub(super) struct Capture<'a> {
     pub(super) activity: &'a Activity,
 }
 
+impl Capture<'_> {
+    /// Notes the progress, and fails if the capture was cancelled.
+    fn check_wanted(&self) -> io::Result<()> {
+        self.activity.step();
+        if self.cancelled.is_cancelled() {
+            return Err(io::Error::other("the capture was cancelled"));
+        }
+        Ok(())
+    }
+}
+
 /// A volume or bind mount on this node.
 struct Source {
     name: String,
@@ -141,6 +152,18 @@ impl Staging {
         self.mirrors.retain(|directory, _| directory.exists());
     }
 
+    /// Whether the last capture has succeeded, and nothing has changed since. Freezes nothing. Blocks.
+    pub(super) fn is_current(&mut self, backups: &Backups, capture: &Capture<'_>) -> bool {
+        self.forget_removed();
+        capture.directories.iter().all(|(name, directory)| {
+            let source = Source::find(backups, name, directory).ok();
+            let found = self.mirrors.get(directory).zip(source);
+            found.is_some_and(|(mirror, source)| {
+                mirror.is_current(&source.path, &source.copy(), &|| capture.check_wanted())
+            })
+        })
+    }
+
     /// Makes the copies equal to their sources at one instant. Returns the pause. Blocks, on a blocking thread of the runtime.
     pub(super) fn capture(
         &mut self,
@@ -170,6 +193,9 @@ impl Staging {
                 "a volume was replaced during the capture".to_owned(),
             ));
         }
+        for source in &sources {
+            self.mirror(source).is_capture = true;
+        }
         Ok(pause)
     }
 
@@ -179,13 +205,7 @@ impl Staging {
         sources: &[Source],
         capture: &Capture<'_>,
     ) -> Result<Duration, BackupError> {
-        let is_wanted = || {
-            capture.activity.step();
-            if capture.cancelled.is_cancelled() {
-                return Err(io::Error::other("the capture was cancelled"));
-            }
-            Ok(())
-        };
+        let is_wanted = || capture.check_wanted();
         let mut freezes = 0;
         let mut leased_freezes = 0;
         loop {
@@ -193,16 +213,24 @@ impl Staging {
             for pass in 0..MAX_PASSES {
                 let is_long = self.catch_up(sources, &is_wanted)? >= capture.max_pause / 2;
                 let mut mirrors = self.mirrors.values_mut();
-                if !(pass == 0 && is_long || mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG)) {
+                if pass == 0 && is_long {
+                    // After a moment's freeze, the next pass is the last to read the files that are only held open.
+                    let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
+                    if freeze.wait().is_ok() {
+                        self.note_freeze(sources);
+                    }
+                    freeze.end();
+                } else if !mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG) {
                     break;
                 }
             }
 
             let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
             let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
-            let copied = freeze
-                .wait()
-                .and_then(|()| self.update(sources, Writers::Frozen, &in_time));
+            let copied = freeze.wait().and_then(|()| {
+                self.note_freeze(sources);
+                self.update(sources, Writers::Frozen, &in_time)
+            });
             let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
             let pause = freeze.end();
 
@@ -229,6 +257,12 @@ impl Staging {
                 return Err(pause_exceeded(capture.max_pause, needed, clones));
             }
             tracing::warn!(?needed, "a capture has exceeded its pause, and is repeated");
+        }
+    }
+
+    fn note_freeze(&mut self, sources: &[Source]) {
+        for source in sources {
+            self.mirror(source).note_freeze();
         }
     }
 

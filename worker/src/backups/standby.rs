@@ -71,7 +71,11 @@ impl Backups {
                 cancelled: &cancelled,
                 activity: &activity,
             };
-            let pause = staging.capture(&backups, &capture)?;
+            let pause = if staging.is_current(&backups, &capture) {
+                Duration::ZERO
+            } else {
+                staging.capture(&backups, &capture)?
+            };
             if check()? != origin {
                 let text = "a volume was replaced during the capture";
                 return Err(BackupError::Failed(text.to_owned()));

@@ -34,7 +34,8 @@ use crate::cluster::report::Outbox;
 use crate::volumes::moving::MovePeer;
 use crate::volumes::standby::StandbyCopy;
 use crate::volumes::transfer::hashes::FileHashes;
-use crate::volumes::transfer::read::{self, Pass, Sent, Tree};
+use crate::volumes::transfer::read::{self, Pass, Tree};
+use crate::volumes::transfer::sent::Sent;
 use crate::volumes::transfer::{Verification, interrupted, write};
 use crate::volumes::{Volume, VolumeError, Volumes};
 
@@ -212,7 +213,7 @@ impl TransferServer {
             (Verification::Incremental, |_| {}),
             (Verification::Full, |_| {}),
             (Verification::Full, Sent::distrust_times),
-            (Verification::Full, |sent| *sent = Sent::default()),
+            (Verification::Full, Sent::forget),
         ];
         for (verification, remedy) in attempts.into_iter().skip(usize::from(!keeps_hashes)) {
             remedy(&mut sent);

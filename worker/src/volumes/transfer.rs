@@ -18,8 +18,10 @@ mod lease;
 pub(crate) mod mirror;
 mod old_copy;
 mod open_files;
+pub(crate) mod pages;
 pub(crate) mod read;
 mod restore;
+pub(crate) mod sent;
 #[cfg(test)]
 mod tests;
 pub(crate) mod write;
@@ -34,7 +36,7 @@ use super::fill::MAX_DEPTH;
 pub use backup::BackupSummary;
 pub(crate) use backup::write_archive;
 
-/// Files are compared and sent in blocks of this size.
+/// Files are read and hashed in blocks of this size.
 const BLOCK: u64 = 256 << 10;
 
 /// How both nodes compute the digest of a sealed volume. The two digests of one tree differ.

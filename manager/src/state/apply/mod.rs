@@ -80,7 +80,8 @@ impl State {
         let mut dropped = Vec::new();
         for (position, change) in entry.changes.iter().enumerate() {
             let before = self.witness(change);
-            if let Err(reason) = self.apply_one(change) {
+            let applied = self.check_placement(change, entry);
+            if let Err(reason) = applied.and_then(|()| self.apply_one(change)) {
                 if !entry.atomic {
                     self.mark_subject(change);
                 }

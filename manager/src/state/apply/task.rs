@@ -5,14 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::level::Feature;
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 
 use super::check_version;
+use crate::state::volumes::Binding;
 use crate::state::{
-    ApplyError, FAILURES_KEPT, Holder, Mark, RESTARTS_KEPT, Restarts, STEADY_AFTER, State,
-    TaskTimes, local_endpoint,
+    ApplyError, Change, Entry, FAILURES_KEPT, Holder, Mark, RESTARTS_KEPT, Restarts, STEADY_AFTER,
+    State, TaskTimes, VolumeUser, local_endpoint, slot_volumes,
 };
 
 impl State {
@@ -45,6 +47,35 @@ impl State {
             self.note_restart(task);
         }
         self.replace_task(old.as_ref(), Task::clone(task));
+        Ok(())
+    }
+
+    /// Refuses a placement from a plan that was made before a choice, a restore or a promotion gave the task's slot a copy on
+    /// another node. The task would make the old copy current again, or start without its data.
+    pub(super) fn check_placement(&self, change: &Change, entry: &Entry) -> Result<(), ApplyError> {
+        let Change::PutTask(task) = change else {
+            return Ok(());
+        };
+        let is_new = self.task(task.id).is_none_or(|old| old.node.is_none());
+        let placed = task.node.filter(|_| is_new && self.has(Feature::SlotData));
+        let Some((node, service)) = placed.zip(self.service(task.service)) else {
+            return Ok(());
+        };
+
+        let is_newer = |binding: &Binding| {
+            // A truncated plan does not say which state it has seen, so only its return to the old copy is refused.
+            let may_be_stale = entry.looked.is_some() || binding.previous == Some(node);
+            may_be_stale && binding.node != node && binding.generation > self.meta.looked
+        };
+        let volumes = slot_volumes::owned_by_task(self, task);
+        let mut records = volumes
+            .iter()
+            .filter_map(|volume| self.volume(&volume.name));
+        let user = || VolumeUser::new(&service.spec.name, task.slot);
+        if records.any(|record| record.users.get(&user()).is_some_and(is_newer)) {
+            let reason = "another copy of its volume has just become current";
+            return Err(ApplyError::NodeRefuses { node, reason });
+        }
         Ok(())
     }
 
@@ -112,10 +143,6 @@ impl State {
         };
         if node.status.state != NodeState::Up {
             return refuses("it is not up");
-        }
-        // The plan may be from before the promotion, and its task would make the old copy current again.
-        if self.is_promoted_from(task, id) {
-            return refuses("a standby copy is taking the place of its volume there");
         }
         let resumes = node.spec.availability == Availability::Pause && self.has_data_for(task, id);
         if node.spec.availability != Availability::Active && !resumes {

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
-use skep_proto::task::Task;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::{Presence, VolumeEdit};
@@ -119,18 +118,6 @@ impl State {
     pub(crate) fn promotion_into(&self, node: NodeId, name: &str) -> Option<&Standby> {
         self.standbys().find(|standby| {
             standby.phase == StandbyPhase::Promoting && standby.node == node && standby.has(name)
-        })
-    }
-
-    /// Whether a promotion that has not ended has taken a task's slot away from a node.
-    pub(in crate::state) fn is_promoted_from(&self, task: &Task, node: NodeId) -> bool {
-        let has_taken = |standby: &Standby| {
-            let volumes = standby.volumes.iter().filter_map(|name| self.volume(name));
-            let mut users = volumes.flat_map(|volume| volume.users_on(standby.node));
-            users.any(|(user, binding)| binding.service == task.service && user.slot == task.slot)
-        };
-        self.standbys().any(|standby| {
-            standby.phase == StandbyPhase::Promoting && standby.source == node && has_taken(standby)
         })
     }
 

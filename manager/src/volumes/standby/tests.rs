@@ -1,16 +1,19 @@
 //! Standby copies under the real planner. The database starts on the first node.
 
-use skep_proto::ids::{NodeId, RequestId};
+use std::sync::Arc;
+
+use skep_proto::ids::{NodeId, RequestId, TaskId};
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
-use skep_proto::task::TaskState;
+use skep_proto::task::{Task, TaskState, TaskStatus};
 
 use super::*;
 use crate::decision::{CallError, ErrorKind, MoveStep};
+use crate::dispatch::assign::assign;
 use crate::maintenance::requests::{self, TurnRequest};
 use crate::problems::tests::world::{World, spec};
-use crate::state::{Change, StandbyCapture, Stop};
+use crate::state::{Change, Entry, StandbyCapture, Stop, VolumeUser};
 
 fn world_with(edit: impl FnOnce(&mut ServiceSpec)) -> World {
     let mut world = World::new();
@@ -147,6 +150,54 @@ fn a_promotion_is_refused_if_the_source_has_returned_since_the_decision() {
     world.turn(1, NodeState::Up);
     assert!(!world.apply(entry).is_fully_applied());
     assert_eq!(running_on(&world), [1]);
+}
+
+#[test]
+fn a_plan_from_before_a_choice_places_no_task_on_the_old_copy() {
+    for is_truncated in [false, true] {
+        let mut world = world_with(|_| {});
+        list_volume(&mut world, 3);
+        let old = world.state.tasks().next().unwrap().clone();
+        let stale = Entry {
+            looked: (!is_truncated).then(|| world.state.applied()),
+            changes: vec![Change::PutTask(Arc::new(Task {
+                id: TaskId::new(77),
+                version: 0,
+                status: TaskStatus::of(TaskState::Assigned, world.facts.wall),
+                ..Task::clone(&old)
+            }))],
+            ..Entry::default()
+        };
+        let choice = VolumeOperation::Use {
+            name: "rows".to_owned(),
+            node: NodeId::new(3),
+            users: vec![VolumeUser::new("db", old.slot)],
+            empty: false,
+        };
+        world.operate(choice.into());
+
+        assert!(
+            !world
+                .apply(LogEntry::new(stale, Vec::new()))
+                .is_fully_applied()
+        );
+        world.run(10);
+        assert_eq!(running_on(&world), [3]);
+    }
+}
+
+#[test]
+fn an_orphaned_task_is_told_to_stop_without_a_drain() {
+    let mut world = world_with(|_| {});
+    let task = world.state.tasks().next().unwrap().id;
+    world.turn(1, NodeState::Down);
+    let status = TaskStatus::of(TaskState::Orphaned, world.facts.wall);
+    world.change(Change::Observed { task, status });
+    world.turn(1, NodeState::Up);
+    world.run(20);
+
+    let assigned = &assign(&world.state, NodeId::new(1), 1).tasks[&task];
+    assert!(assigned.desired > TaskState::Running && assigned.drained);
 }
 
 #[test]

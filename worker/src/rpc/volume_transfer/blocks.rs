@@ -14,11 +14,13 @@ use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Grant, QUEUED_CHUNKS, TransferServer, blocking};
-use crate::volumes::transfer::read::{Pass, Sent};
+use crate::volumes::transfer::pages::MAX_PAGED_BLOCKS;
+use crate::volumes::transfer::read::Pass;
+use crate::volumes::transfer::sent::Sent;
 use crate::volumes::transfer::{blocks, interrupted};
 
 /// Limits the memory that a target can make its source use. It is 2 TiB of large files.
-const MAX_BLOCKS: usize = 1 << 23;
+const MAX_BLOCKS: u64 = 1 << 23;
 
 impl TransferServer {
     /// Returns what the target has of a volume, or nothing if it cannot tell.
@@ -36,13 +38,18 @@ impl TransferServer {
         let listed = async {
             let mut stream = client.list_blocks(message).await?.into_inner();
             let (mut sent, mut count) = (Sent::default(), 0);
-            while let Some(response) = stream.message().await? {
-                count += response.blocks.len();
+            while let Some(mut response) = stream.message().await? {
+                count += response.blocks.len() as u64;
                 if count > MAX_BLOCKS {
                     return Ok(Sent::default());
                 }
+                if count > MAX_PAGED_BLOCKS {
+                    for block in &mut response.blocks {
+                        block.page_hashes.clear();
+                    }
+                }
                 pass.done.store(response.done, Ordering::Relaxed);
-                response.blocks.iter().for_each(|it| sent.add(it));
+                sent.add(&response);
             }
             Ok(sent)
         };

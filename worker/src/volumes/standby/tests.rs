@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt;
 use super::*;
 use crate::volumes::moving::MovePeer;
 use crate::volumes::transfer::Verification;
-use crate::volumes::transfer::read::{Pass, Sent, Tree};
+use crate::volumes::transfer::read::{Pass, Tree};
+use crate::volumes::transfer::sent::Sent;
 
 const NAMES: [&str; 2] = ["rows", "wal"];
 

@@ -13,6 +13,7 @@ use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::wire;
 
 use super::hashes::hash;
+use super::pages::PageHashes;
 use super::read::{self, ENTRY_COST};
 use super::write::ZERO_PAGE;
 use super::{BLOCK, interrupted};
@@ -78,6 +79,7 @@ impl Lister<'_> {
         (self.emit)(wire::ListBlocksResponse {
             blocks: std::mem::take(&mut self.blocks),
             done: self.done,
+            accepts_pages: true,
         })
     }
 
@@ -110,6 +112,7 @@ impl Lister<'_> {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
                     content_hash: hash(&block.bytes).to_be_bytes().to_vec(),
+                    page_hashes: PageHashes::of(&block.bytes).to_wire(),
                 });
             }
             self.advance(BLOCK.min(about.len()))?;

@@ -3,7 +3,7 @@
 //! Equal times alone prove nothing. A write in the same tick of the clock keeps them, and so do a write that has begun
 //! already and one to a mapped page that is dirty. A hash is therefore kept only if, before the file was read, its change time
 //! was in the past and nobody had it open for writing or mapped. Any later write then needs a new descriptor, and sets a new
-//! change time.
+//! change time. A descriptor may stay open if its process has been frozen since that time, because no write is under way then.
 
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
@@ -73,7 +73,7 @@ pub(super) fn is_supported(file: &File) -> bool {
 }
 
 /// The kernel sets file times from this clock.
-fn file_clock() -> Timespec {
+pub(super) fn file_clock() -> Timespec {
     clock_gettime(ClockId::RealtimeCoarse)
 }
 

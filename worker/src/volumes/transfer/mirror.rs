@@ -3,6 +3,7 @@
 //! A file is skipped only with the proof that [`super::hashes`] describes. An unchanged file of the copy keeps its inode
 //! and its change time, so a program that saves the copy need not read it again.
 
+mod differences;
 mod fanotify;
 #[cfg(test)]
 mod tests;
@@ -12,11 +13,11 @@ use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
-use rustix::fs::{FileType, Mode, OFlags, SeekFrom};
-use rustix::io::Errno;
+use rustix::fs::{FileType, Mode, OFlags, Timespec};
 use skep_fs::attributes::{Attributes, Unsupported};
 use skep_fs::create::{self, Special};
 use skep_fs::disk_space::{self, HumanBytes};
@@ -30,12 +31,16 @@ use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
 use tracker::{Changes, Tracker};
 
-/// Files are compared in blocks of this size, which fit into a processor's cache.
-const BLOCK: usize = 128 << 10;
+/// More threads than this wait for the memory or the disk.
+const MAX_THREADS: usize = 8;
 /// Replaced clones that stay open. The limit keeps descriptors free for the rest of the daemon.
 const MAX_REPLACED: usize = 256;
 /// A copy leaves a twentieth of its file system free for the services, but no more than this.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
+
+static CORES: LazyLock<u64> = LazyLock::new(|| {
+    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS) as u64)
+});
 
 /// Ends a pass with an error when it must not go on.
 pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
@@ -44,7 +49,7 @@ pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Writers {
     Running,
-    /// The pass gathers no proofs, which would take time. It fails with [`io::ErrorKind::WouldBlock`] at a lease.
+    /// The pass takes the open files from the one before, and uses all cores. It fails with [`io::ErrorKind::WouldBlock`] at a lease.
     Frozen,
 }
 
@@ -59,6 +64,12 @@ pub(crate) struct Mirror {
     pub(crate) clones: bool,
     tracker: Option<Tracker>,
     broken_leases: BrokenLeases,
+    /// What the last pass has found.
+    open_files: OpenFiles,
+    /// When the containers were last frozen, by the clock of file times. All their earlier writes have ended.
+    frozen_at: Option<Timespec>,
+    /// The copy is the source at one instant. Each pass resets this.
+    pub(crate) is_capture: bool,
 }
 
 /// Whether a file in `directory` can be a reflink of one in `source`.
@@ -113,7 +124,45 @@ impl Mirror {
     pub(crate) fn finish(&mut self) {
         self.tracker = None;
         self.broken_leases = BrokenLeases::default();
+        self.open_files = OpenFiles::default();
         self.release();
+    }
+
+    /// Notes that all containers which can write to the source are frozen.
+    pub(crate) fn note_freeze(&mut self) {
+        self.frozen_at = Some(hashes::file_clock());
+    }
+
+    /// Whether `copy` is a capture, and `source` has not changed since. It writes nothing, and reads only the files whose
+    /// writers can change them without a trace.
+    pub(crate) fn is_current(&self, source: &Path, copy: &Path, interrupt: &Interrupt<'_>) -> bool {
+        let mut open_files = OpenFiles::default();
+        let mut check = |node: &Node, visit: Visit<'_>| {
+            interrupt()?;
+            // The stamp of a directory stands for its names.
+            let is_known = is_left_out(node)
+                || matches!(visit, Visit::Leave | Visit::Link(_))
+                || self.stamps.get(&node.path) == Some(&Stamp::of(&node.about));
+            if is_known {
+                return Ok(());
+            }
+            // Any other file gets its stamp from the next capture, and is not read again.
+            let has_changed = || io::Error::other("it may have changed");
+            if visit != Visit::File || open_files.has_only_descriptors(&node.about) {
+                return Err(has_changed());
+            }
+
+            let source = lease::open_at_once(node)?;
+            let copy = File::open(node.path_below(copy))?;
+            if attributes(&source)? != attributes(&copy)? {
+                return Err(has_changed());
+            }
+            differences::check_equal(&source, &copy, &mut || interrupt())
+        };
+        self.is_capture
+            && open_tree(source).is_ok_and(|top| {
+                hashes::is_supported(&top.handle) && super::visit(top, &mut check).is_ok()
+            })
     }
 
     /// Keeps events from being lost during the pass of another mirror.
@@ -137,6 +186,11 @@ impl Mirror {
         writers: Writers,
         interrupt: &Interrupt<'_>,
     ) -> io::Result<()> {
+        self.is_capture = false;
+        let open_files = match writers {
+            Writers::Running => OpenFiles::default(),
+            Writers::Frozen => std::mem::take(&mut self.open_files).finalized(),
+        };
         let top = open_tree(source)?;
         let holder = Level::open(File::open(directory)?, None)?;
         let changes = self.tracker.as_mut().map(Tracker::take);
@@ -147,14 +201,16 @@ impl Mirror {
             top: name,
             selected,
             levels: vec![holder],
-            buffers: [vec![0; BLOCK], vec![0; BLOCK]],
             writers,
-            open_files: OpenFiles::default(),
+            open_files,
             interrupt,
         };
         let result = super::visit(top, &mut |node, visit| pass.visit(node, visit));
 
-        let Pass { stamps, .. } = pass;
+        let Pass {
+            stamps, open_files, ..
+        } = pass;
+        self.open_files = open_files;
         if result.is_ok() && selected.is_none() {
             self.stamps = stamps;
         } else {
@@ -172,6 +228,16 @@ impl Mirror {
     pub(crate) fn release(&mut self) {
         self.replaced.clear();
     }
+}
+
+/// Whether a copy lacks an entry. Keeps the walk out of such a directory.
+fn is_left_out(node: &Node) -> bool {
+    if node.depth == 1 && node.path.file_name().is_some_and(is_restore_copy) {
+        node.select_content(Vec::new());
+        return true;
+    }
+    // It means nothing without the process that listens on it.
+    node.about.file_type().is_socket()
 }
 
 /// A directory of the copy.
@@ -221,7 +287,6 @@ struct Pass<'a> {
     levels: Vec<Level<'a>>,
     /// What to visit below the top; `None` for all.
     selected: Option<&'a Changes>,
-    buffers: [Vec<u8>; 2],
     writers: Writers,
     /// Its scan comes after the tracker's changes were taken, so the tracker reports any open that it misses.
     open_files: OpenFiles,
@@ -231,8 +296,7 @@ struct Pass<'a> {
 impl<'a> Pass<'a> {
     fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
         (self.interrupt)()?;
-        if node.depth == 1 && node.path.file_name().is_some_and(is_restore_copy) {
-            node.select_content(Vec::new());
+        if is_left_out(node) {
             return Ok(());
         }
         if let Some(tracker) = self
@@ -247,10 +311,6 @@ impl<'a> Pass<'a> {
                 tracker.revisit(&node.path);
             }
             tracker.step();
-        }
-        // It means nothing without the process that listens on it.
-        if node.about.file_type().is_socket() {
-            return Ok(());
         }
 
         let mut level = self.levels.pop().ok_or(io::ErrorKind::InvalidData)?;
@@ -287,6 +347,7 @@ impl<'a> Pass<'a> {
                 if !has_same_type {
                     rustix::fs::mkdirat(&level.directory, name, Mode::RWXU)?;
                 }
+                self.note_proof(node, hashes::is_settled(&node.about));
                 let selected = if node.depth == 0 {
                     self.selected
                 } else {
@@ -312,15 +373,21 @@ impl<'a> Pass<'a> {
                 } else {
                     copy_special(level, name, node)?
                 };
-                if is_proven {
-                    self.stamps.insert(node.path.clone(), stamp);
-                    self.revisit_if_used(node);
-                } else if let Some(tracker) = &mut self.mirror.tracker {
-                    tracker.revisit(&node.path);
-                }
+                self.note_proof(node, is_proven);
             }
         }
         Ok(None)
+    }
+
+    /// Keeps the stamp of an entry if any later change gives it another one, and otherwise has it visited again.
+    fn note_proof(&mut self, node: &Node, is_proven: bool) {
+        if is_proven {
+            self.stamps
+                .insert(node.path.clone(), Stamp::of(&node.about));
+            self.revisit_if_used(node);
+        } else if let Some(tracker) = &mut self.mirror.tracker {
+            tracker.revisit(&node.path);
+        }
     }
 
     /// A write to a mapping would change the stamp, but cause no event.
@@ -351,9 +418,13 @@ impl<'a> Pass<'a> {
             Writers::Running => self.mirror.broken_leases.open(node)?,
             Writers::Frozen => lease::open_at_once(node)?,
         };
+        let frozen_at = self.mirror.frozen_at;
         let is_proven = hashes::is_supported(&source)
-            && self.writers == Writers::Running
-            && self.open_files.is_idle(&node.about);
+            && if frozen_at.is_some_and(|time| hashes::has_changed_before(&node.about, time)) {
+                self.open_files.has_only_descriptors(&node.about)
+            } else {
+                self.open_files.is_idle(&node.about)
+            };
 
         let open = || level.open_entry(name, OFlags::RDWR | OFlags::CREATE);
         let mut copy = open()?;
@@ -371,46 +442,17 @@ impl<'a> Pass<'a> {
         self.mirror.clones =
             self.mirror.clones && rustix::fs::ioctl_ficlone(&copy, &source).is_ok();
         if !self.mirror.clones {
-            self.copy_differences(&source, &copy)?;
+            let threads = match self.writers {
+                Writers::Running => 1,
+                Writers::Frozen => *CORES,
+            };
+            differences::update(&source, &copy, threads, &mut || {
+                self.mirror.follow_changes();
+                (self.interrupt)()
+            })?;
         }
         copy_attributes(&source, &copy)?;
         Ok(is_proven)
-    }
-
-    /// Writes the blocks that differ. A hole that both files have is not read.
-    fn copy_differences(&mut self, source: &File, copy: &File) -> io::Result<()> {
-        let size = source.metadata()?.len();
-        if copy.metadata()?.len() != size {
-            copy.set_len(size)?;
-        }
-        let next_data = |file: &File, offset| match rustix::fs::seek(file, SeekFrom::Data(offset)) {
-            Err(Errno::NXIO) => Ok(size),
-            found => found,
-        };
-
-        let [wanted, present] = &mut self.buffers;
-        let mut offset = 0;
-        while offset < size {
-            (self.interrupt)()?;
-            self.mirror.follow_changes();
-            let data = next_data(source, offset)?;
-            if data > offset {
-                offset = data.min(next_data(copy, offset)?);
-            }
-
-            let left = usize::try_from(size.saturating_sub(offset)).unwrap_or(BLOCK);
-            let length = source.read_at(&mut wanted[..left.min(BLOCK)], offset)?;
-            if length == 0 {
-                // The rest is a hole, or the file has shrunk and the next pass copies it again.
-                break;
-            }
-            copy.read_exact_at(&mut present[..length], offset)?;
-            if wanted[..length] != present[..length] {
-                copy.write_all_at(&wanted[..length], offset)?;
-            }
-            offset += length as u64;
-        }
-        Ok(())
     }
 }
 
@@ -430,9 +472,12 @@ fn copy_special(level: &Level, name: &OsStr, node: &Node) -> io::Result<bool> {
     Ok(is_proven)
 }
 
+fn attributes(file: &File) -> io::Result<Attributes> {
+    Attributes::of(&file.metadata()?).with_xattrs(file, is_copied)
+}
+
 fn copy_attributes(source: &File, copy: &File) -> io::Result<()> {
-    let read = |file: &File| Attributes::of(&file.metadata()?).with_xattrs(file, is_copied);
-    let (wanted, present) = (read(source)?, read(copy)?);
+    let (wanted, present) = (attributes(source)?, attributes(copy)?);
     if wanted == present {
         return Ok(());
     }

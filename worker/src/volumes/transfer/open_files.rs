@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use rustix::fs::{AtFlags, CWD, FileType, Mode, StatxFlags, Timespec};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, Timespec};
 
 use super::hashes;
 
@@ -22,17 +22,25 @@ const MAX_LISTINGS: usize = 4;
 type FileId = (u64, u64);
 type Files = HashMap<FileId, Access>;
 
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Access {
     /// A read-only shared mapping, which its process may yet make writable.
     Mapped,
+    /// A descriptor. Each write sets the change time before it begins, and has ended when its process is frozen.
+    Open,
+    /// A writable shared mapping, or a descriptor for direct I/O, whose writes go on while its process is frozen.
     Writable,
 }
 
 /// What one pass knows about the writers of files. It looks at the processes when it is first needed.
-#[derive(Default)]
-pub(super) struct OpenFiles(Option<Scan>);
+#[derive(Debug, Default)]
+pub(super) struct OpenFiles {
+    scan: Option<Scan>,
+    /// It does not look at the processes any more.
+    is_final: bool,
+}
 
+#[derive(Debug)]
 struct Scan {
     /// By the clock of file times.
     started: Timespec,
@@ -44,7 +52,12 @@ struct Scan {
 impl OpenFiles {
     /// Whether the file had no writer at some moment after its last change. Any later write then sets a new change time.
     pub(super) fn is_idle(&mut self, about: &Metadata) -> bool {
-        self.access(about) != Some(Access::Writable)
+        self.access(about) < Some(Access::Open)
+    }
+
+    /// Whether each of its writers at that moment sets a new change time with every write, and stops writing in a freeze.
+    pub(super) fn has_only_descriptors(&mut self, about: &Metadata) -> bool {
+        self.access(about) < Some(Access::Writable)
     }
 
     /// Whether it had no shared mapping either. Any later write then causes an event of fanotify, or follows one.
@@ -52,17 +65,25 @@ impl OpenFiles {
         self.access(about).is_none()
     }
 
-    fn access(&mut self, about: &Metadata) -> Option<Access> {
-        self.0.take_if(|scan| {
-            !hashes::has_changed_before(about, scan.started) && Instant::now() >= scan.next_due
-        });
-        let scan = self.0.get_or_insert_with(Scan::run);
+    /// Keeps what it knows, for a pass that has no time for a scan.
+    pub(super) fn finalized(self) -> Self {
+        Self {
+            is_final: true,
+            ..self
+        }
+    }
 
-        match &scan.files {
-            Some(files) if hashes::has_changed_before(about, scan.started) => {
-                files.get(&(about.dev(), about.ino())).copied()
-            }
-            _ => Some(Access::Writable),
+    fn access(&mut self, about: &Metadata) -> Option<Access> {
+        let covers = |scan: &Scan| hashes::has_changed_before(about, scan.started);
+        let is_due = |scan: &Scan| !covers(scan) && Instant::now() >= scan.next_due;
+        if !self.is_final && self.scan.as_ref().is_none_or(is_due) {
+            self.scan = Some(Scan::run());
+        }
+
+        let scan = self.scan.as_ref().filter(|scan| covers(scan));
+        match scan.and_then(|scan| scan.files.as_ref()) {
+            Some(files) => files.get(&(about.dev(), about.ino())).copied(),
+            None => Some(Access::Writable),
         }
     }
 }
@@ -137,19 +158,31 @@ fn add_process(process: &Path, files: &mut Files) -> io::Result<()> {
             .symlink_metadata()
             .map_or(0, |about| about.mode());
         if Mode::from_raw_mode(mode).contains(Mode::WUSR) {
-            if_visible(add_link(&descriptor, Access::Writable, files))?;
+            let access = || descriptor_access(&process, &descriptor);
+            if_visible(add_link(&descriptor, &access, files))?;
         }
     }
     for line in String::from_utf8_lossy(&fs::read(process.join("maps"))?).lines() {
         if let Some((range, access)) = shared_mapping(line) {
             if_visible(add_link(
                 &process.join("map_files").join(range),
-                access,
+                &|| Ok(access),
                 files,
             ))?;
         }
     }
     Ok(())
+}
+
+fn descriptor_access(process: &Path, descriptor: &Path) -> io::Result<Access> {
+    let number = descriptor.file_name().unwrap_or_default();
+    let info = fs::read_to_string(process.join("fdinfo").join(number))?;
+    let flags = info.lines().find_map(|line| line.strip_prefix("flags:"));
+    let flags = flags.and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok());
+    Ok(match flags.map(OFlags::from_bits_retain) {
+        Some(flags) if !flags.contains(OFlags::DIRECT) => Access::Open,
+        _ => Access::Writable,
+    })
 }
 
 /// Parses a line of `maps`, and returns its name in `map_files`. The mode of that link may be from an earlier mapping.
@@ -166,7 +199,12 @@ fn shared_mapping(line: &str) -> Option<(String, Access)> {
     Some((format!("{:x}-{:x}", address(start)?, address(end)?), access))
 }
 
-fn add_link(link: &Path, access: Access, files: &mut Files) -> io::Result<()> {
+/// Calls `access` only for a regular file.
+fn add_link(
+    link: &Path,
+    access: &dyn Fn() -> io::Result<Access>,
+    files: &mut Files,
+) -> io::Result<()> {
     // The file may be on a share that hangs.
     let wanted = StatxFlags::TYPE | StatxFlags::INO;
     let about = match rustix::fs::statx(CWD, link, AtFlags::STATX_DONT_SYNC, wanted) {
@@ -177,6 +215,7 @@ fn add_link(link: &Path, access: Access, files: &mut Files) -> io::Result<()> {
         about => about?,
     };
     if FileType::from_raw_mode(about.stx_mode.into()).is_file() {
+        let access = access()?;
         let device = rustix::fs::makedev(about.stx_dev_major, about.stx_dev_minor);
         let known = files.entry((device, about.stx_ino)).or_insert(access);
         *known = access.max(*known);

@@ -1,6 +1,6 @@
 //! Reads a volume as a sequence of entries, for its size, its digest or a transfer.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -20,6 +20,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, shorten};
 use super::open_files::OpenFiles;
+use super::pages::{MAX_PAGED_BYTES, PageHashes};
+use super::sent::{Sent, SentBlock, SentFile};
 use super::{BLOCK, Verification, interrupted, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
@@ -47,43 +49,6 @@ pub(crate) struct Pass {
     pub(crate) sent: AtomicU64,
     pub(crate) verifying: AtomicBool,
     pub(crate) cancelled: CancellationToken,
-}
-
-/// What the source remembers of a pass.
-#[derive(Default)]
-pub(crate) struct Sent {
-    /// What the target has, by hash of the path. Hashes are short because the digest of the whole volume is the proof.
-    files: HashMap<u128, SentFile>,
-    /// Of the source's own files.
-    hashes: FileHashes,
-}
-
-#[derive(Clone, Default)]
-struct SentFile {
-    /// Its stamp, if a write would change that. One through a mapping may not.
-    stamp: Option<Stamp>,
-    /// A hash of its attributes, if this node has sent them.
-    attributes: Option<u128>,
-    /// The index and hash of each block that is not all zeros, ascending.
-    blocks: Vec<(u64, u128)>,
-}
-
-impl Sent {
-    /// Adds a block that the target has listed. A wrong or missing one makes the verification fail at worst.
-    pub(crate) fn add(&mut self, block: &wire::BlockHash) {
-        let hash = |bytes: &[u8]| bytes.try_into().ok().map(u128::from_be_bytes);
-        if let Some((path, content)) = hash(&block.path_hash).zip(hash(&block.content_hash)) {
-            let file = self.files.entry(path).or_default();
-            file.blocks.push((block.index, content));
-        }
-    }
-
-    /// Makes the next pass read every file.
-    pub(crate) fn distrust_times(&mut self) {
-        for file in self.files.values_mut() {
-            (file.stamp, file.attributes) = (None, None);
-        }
-    }
 }
 
 /// Returns the record of a volume, if it may be sent.
@@ -208,11 +173,13 @@ pub(crate) fn send_tree(
             bytes: 0,
         };
         let progress = (&pass.done, &pass.cancelled);
-        let purpose = Purpose::Send {
+        let purpose = Purpose::Send(Changes {
             before,
             trusts_times,
-        };
+            sends_pages: before.accepts_pages && bytes <= MAX_PAGED_BYTES,
+        });
         let mut sent = walk(root, purpose, progress, &mut |entry| chunks.push(entry))?;
+        sent.accepts_pages = before.accepts_pages;
         // The target starts on its digest now, so that both nodes read at the same time.
         chunks.push(Entry::Verify(is_full))?;
         chunks.flush()?;
@@ -277,11 +244,17 @@ enum Purpose<'a> {
     /// Emits the hash of each file in place of its content.
     Hashes(&'a FileHashes),
     /// Emits the content that differs from an earlier pass.
-    Send {
-        before: &'a Sent,
-        /// Equal times are enough to skip a file, even one that was open for writing.
-        trusts_times: bool,
-    },
+    Send(Changes<'a>),
+}
+
+/// How a pass finds what has changed.
+#[derive(Clone, Copy)]
+struct Changes<'a> {
+    before: &'a Sent,
+    /// Equal times are enough to skip a file, even one that was open for writing.
+    trusts_times: bool,
+    /// Of a changed block, only the changed pages are sent.
+    sends_pages: bool,
 }
 
 struct Walker<'a> {
@@ -340,7 +313,7 @@ impl Walker<'_> {
             Visit::Special => {
                 // Both nodes must compute the same digest, and earlier versions leave these out of it.
                 let xattrs = match self.purpose {
-                    Purpose::Send { .. } => node.xattrs(is_copied)?,
+                    Purpose::Send(_) => node.xattrs(is_copied)?,
                     Purpose::Measure | Purpose::Content | Purpose::Hashes(_) => Xattrs::new(),
                 };
                 Entry::Special(wire::SpecialFile {
@@ -362,10 +335,7 @@ impl Walker<'_> {
             Purpose::Measure => self.advance(disk_usage(&node.about)),
             Purpose::Content => self.emit_content(node, name),
             Purpose::Hashes(known) => self.emit_hash(node, name, known),
-            Purpose::Send {
-                before,
-                trusts_times,
-            } => self.emit_changes(node, name, before, trusts_times),
+            Purpose::Send(changes) => self.emit_changes(node, name, changes),
         }
     }
 
@@ -418,20 +388,16 @@ impl Walker<'_> {
         (self.emit)(Entry::Close(attributes_of_open(about, &file)?))
     }
 
-    fn emit_changes(
-        &mut self,
-        node: &Node,
-        name: Vec<u8>,
-        before: &Sent,
-        trusts_times: bool,
-    ) -> io::Result<()> {
+    fn emit_changes(&mut self, node: &Node, name: Vec<u8>, changes: Changes<'_>) -> io::Result<()> {
+        let before = changes.before;
         let (key, stamp) = (
             hash(node.path.as_os_str().as_bytes()),
             Stamp::of(&node.about),
         );
         let (old, content) = (before.files.get(&key), before.hashes.get(stamp));
-        let is_unchanged =
-            |old: &&SentFile| old.stamp == Some(stamp) && (trusts_times || content.is_some());
+        let is_unchanged = |old: &&SentFile| {
+            old.stamp == Some(stamp) && (changes.trusts_times || content.is_some())
+        };
 
         let new = if let Some(old) = old.filter(is_unchanged) {
             if let Some(content) = content {
@@ -441,7 +407,7 @@ impl Walker<'_> {
             self.advance(disk_usage(&node.about))?;
             old.clone()
         } else {
-            self.emit_changed_blocks(node, name, old)?
+            self.emit_changed_blocks(node, name, old, changes.sends_pages)?
         };
         self.sent.files.insert(key, new);
         Ok(())
@@ -454,11 +420,14 @@ impl Walker<'_> {
         node: &Node,
         name: Vec<u8>,
         old: Option<&SentFile>,
+        sends_pages: bool,
     ) -> io::Result<SentFile> {
         let (file, about) = (node.open()?, &node.about);
         let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
-        let stamp = hashes::is_settled(about).then(|| Stamp::of(about));
-        let old_blocks = old.map_or(&[][..], |old| &old.blocks);
+        let mut new = SentFile {
+            stamp: hashes::is_settled(about).then(|| Stamp::of(about)),
+            ..SentFile::default()
+        };
 
         let mut opening = Some(if old.is_some() {
             Entry::Patch(name.clone())
@@ -472,40 +441,48 @@ impl Walker<'_> {
             (walker.emit)(entry)
         };
 
-        let mut blocks = Vec::new();
         self.read_blocks(&file, about, |walker, block| {
-            let known = (block.index, shorten(&hasher.add(block.index, &block.bytes)));
-            blocks.push(known);
-            if old_blocks.binary_search(&known).is_ok() {
+            let index = block.index;
+            let hash = shorten(&hasher.add(index, &block.bytes));
+            let known = old.and_then(|old| old.block(index));
+            if let Some(same) = known.filter(|known| known.hash == hash) {
+                new.blocks.push(same.clone());
                 return Ok(());
             }
-            emit_inside(walker, Entry::Block(block))
+
+            let pages = PageHashes::of(if sends_pages { &block.bytes } else { &[] });
+            let parts = match known {
+                Some(known) => pages.changes(&known.pages, block),
+                None => vec![block],
+            };
+            new.blocks.push(SentBlock { index, hash, pages });
+            let mut entries = parts.into_iter().map(Entry::Block);
+            entries.try_for_each(|entry| emit_inside(walker, entry))
         })?;
         hasher.finish(&mut self.sent.hashes);
 
         // These have become zeros.
-        for &(index, _) in old_blocks {
-            if blocks
-                .binary_search_by_key(&index, |block| block.0)
-                .is_err()
-            {
-                let bytes = Vec::new();
-                emit_inside(self, Entry::Block(wire::FileBlock { index, bytes }))?;
-            }
+        let old_blocks = old.iter().flat_map(|old| &old.blocks);
+        for gone in old_blocks.filter(|block| new.block(block.index).is_none()) {
+            let zeros = wire::FileBlock {
+                index: gone.index,
+                ..wire::FileBlock::default()
+            };
+            emit_inside(self, Entry::Block(zeros))?;
         }
 
         let wire = attributes_of_open(about, &file)?;
-        let attributes = Some(hash(&wire.encode_to_vec()));
-        if old.is_some_and(|old| old.blocks == blocks && old.attributes == attributes) {
-            (self.emit)(Entry::Keep(name))?;
-        } else {
-            emit_inside(self, Entry::Close(wire))?;
+        new.attributes = Some(hash(&wire.encode_to_vec()));
+        match opening {
+            Some(_) if old.is_some_and(|old| old.attributes == new.attributes) => {
+                (self.emit)(Entry::Keep(name))?;
+            }
+            opening => {
+                let mut entries = opening.into_iter().chain([Entry::Close(wire)]);
+                entries.try_for_each(&mut *self.emit)?;
+            }
         }
-        Ok(SentFile {
-            stamp,
-            attributes,
-            blocks,
-        })
+        Ok(new)
     }
 }
 
@@ -538,7 +515,11 @@ pub(super) fn next_block(
     if bytes.first() == Some(&0) && bytes[1..] == bytes[..bytes.len() - 1] {
         bytes.clear();
     }
-    Ok(Some(wire::FileBlock { index, bytes }))
+    Ok(Some(wire::FileBlock {
+        index,
+        bytes,
+        offset: 0,
+    }))
 }
 
 fn attributes_of_open(about: &Metadata, file: &File) -> io::Result<wire::FileAttributes> {

@@ -18,7 +18,8 @@ use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::FileHashes;
-use super::read::{Pass, Sent};
+use super::read::Pass;
+use super::sent::Sent;
 use super::*;
 use crate::volumes::moving::MovePeer;
 use crate::volumes::{VolumeError, VolumeRequest, Volumes};
@@ -41,6 +42,15 @@ pub(super) fn shell(directory: &Path, script: &str) -> String {
         .unwrap();
     assert!(ended.status.success(), "{script}: {ended:?}");
     String::from_utf8_lossy(&ended.stdout).into_owned()
+}
+
+/// Returns the bytes that this thread has read.
+pub(super) fn bytes_read() -> u64 {
+    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+    let line = counters
+        .lines()
+        .find_map(|line| line.strip_prefix("rchar: "));
+    line.unwrap().parse().unwrap()
 }
 
 pub(super) fn acquire(volumes: &Volumes, task: u128) -> Result<(), VolumeError> {

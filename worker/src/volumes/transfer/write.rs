@@ -25,6 +25,7 @@ use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHashes};
+use super::pages::PAGE;
 use super::{BLOCK, Verification, interrupted, is_copied, read};
 use crate::volumes::error::IoContext;
 use crate::volumes::fill::MAX_DEPTH;
@@ -32,8 +33,7 @@ use crate::volumes::moving::{MovePeer, Stage};
 use crate::volumes::record::{Record, VolumeDir};
 use crate::volumes::{VolumeError, Volumes};
 
-/// The smallest hole that common file systems store.
-pub(super) static ZERO_PAGE: [u8; 4096] = [0; 4096];
+pub(super) static ZERO_PAGE: [u8; PAGE] = [0; PAGE];
 
 /// Receives one pass. Returns whether the copy is now verified. `hashes` is kept from one pass to the next.
 pub(crate) fn receive(
@@ -339,12 +339,13 @@ fn is_same_file(root: &File, first: &Path, path: &Path) -> bool {
     }
 }
 
-/// Writes a block, with a hole for each run of pages that are all zeros.
+/// Writes a block or a part of it, with a hole for each run of pages that are all zeros.
 fn write_block(file: &File, block: &wire::FileBlock) -> io::Result<()> {
     let start = block.index.checked_mul(BLOCK).ok_or_else(invalid)?;
     if block.bytes.is_empty() {
         return punch_hole(file, start, BLOCK);
     }
+    let start = start.checked_add(block.offset.into()).ok_or_else(invalid)?;
     let (size, mut done) = (file.metadata()?.len(), 0);
     let is_zero = |page: &[u8]| *page == ZERO_PAGE[..page.len()];
     let pages = Vec::from_iter(block.bytes.chunks(ZERO_PAGE.len()).map(is_zero));

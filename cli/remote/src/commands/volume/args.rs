@@ -54,6 +54,9 @@ pub(crate) enum VolumeCommand {
         /// Volume name.
         #[arg(value_name = "VOLUME")]
         name: String,
+        /// Do not wait until the services run.
+        #[arg(long, short)]
+        detach: bool,
     },
 }
 

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use skep_client::rpc;
+use skep_deploy::rollout::RolloutResult;
+use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::{self, CopyStatus};
@@ -12,13 +14,14 @@ use tokio::time::{Instant, sleep};
 
 use crate::commands::client::Client;
 use crate::commands::rows::time;
+use crate::commands::watch::{self, args::WaitArgs};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The node only renames some directories.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(client: &Client, name: String) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(client: &Client, name: String, detach: bool) -> anyhow::Result<ExitCode> {
     let message = wire::PromoteStandbyRequest {
         name: name.clone(),
         ..Default::default()
@@ -41,8 +44,28 @@ pub(super) async fn run(client: &Client, name: String) -> anyhow::Result<ExitCod
         "It is now the current copy of {}. The old copy is kept as an outdated one.",
         users.join(", ")
     ));
+    if !detach {
+        until_running(client, &name, &response.services).await?;
+    }
     output::line(&name)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Fails unless the tasks of all services stay up for their monitor time.
+async fn until_running(client: &Client, name: &str, services: &[String]) -> anyhow::Result<()> {
+    // An update that the loss of the node has paused is not this command's failure.
+    let request = Request {
+        kind: RequestKind::Scale,
+        ..Request::NEWEST
+    };
+    for service in services {
+        let end = watch::result(client, service, request, WaitArgs::default()).await?;
+        ensure!(
+            end == RolloutResult::Converged,
+            "volume {name} is promoted, but service {service} does not run on it; see: skep service ps {service}"
+        );
+    }
+    Ok(())
 }
 
 /// Waits until the standby copy has become a volume.

@@ -2,13 +2,15 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt, symlink};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::differences::BLOCK;
 use super::*;
-use crate::volumes::transfer::lease::testing::renew_lease;
+use crate::volumes::transfer::lease::testing::{Mapping, renew_lease};
+use crate::volumes::transfer::tests::{bytes_read, shell};
 
 /// Describes each entry with all that a copy keeps.
 fn describe(path: &Path) -> BTreeMap<PathBuf, String> {
@@ -101,7 +103,7 @@ fn the_copy_equals_its_source_also_after_interrupted_passes() {
 }
 
 #[test]
-fn a_file_that_is_open_for_writing_is_never_skipped_and_its_unchanged_copy_is_not_touched() {
+fn an_open_file_is_not_skipped_without_a_freeze_and_its_unchanged_copy_is_not_touched() {
     let [source, staging] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let path = source.path().join("file");
     let writer = File::create(&path).unwrap();
@@ -276,4 +278,115 @@ fn a_file_that_is_opened_before_the_first_pass_comes_to_it_is_visited_again() {
     top.walk(staging.path(), &mut register).unwrap();
 
     assert!(tracker.take().entries.contains_key(OsStr::new("file")));
+}
+
+/// Makes the passes of a capture.
+fn capture(mirror: &mut Mirror, source: &Path, staging: &Path) {
+    settle(staging);
+    mirror.track(source);
+    update(mirror, source, staging, Writers::Running).unwrap();
+    mirror.note_freeze();
+    update(mirror, source, staging, Writers::Frozen).unwrap();
+    mirror.finish();
+    mirror.is_capture = true;
+    assert_eq!(describe(&staging.join("copy")), describe(source));
+}
+
+#[test]
+fn a_capture_is_current_until_any_change() {
+    let [source, staging] = directories();
+    let copy = staging.path().join("copy");
+    let is_current = |mirror: &Mirror| mirror.is_current(source.path(), &copy, &|| Ok(()));
+    let mut mirror = Mirror::default();
+    shell(
+        source.path(),
+        "mkdir a; echo one >a/b; ln a/b twin; ln -s a link; touch -d @1 a a/b",
+    );
+    for script in [
+        "echo two >a/b; touch -d @1 a/b",
+        ": >a/new; touch -d @1 a",
+        "rm a/new",
+        "mv a/b a/c",
+        "chmod 700 a",
+        "chown -h 70 link",
+        "rm twin",
+    ] {
+        capture(&mut mirror, source.path(), staging.path());
+        assert!(is_current(&mirror), "{script}");
+        shell(source.path(), script);
+        assert!(!is_current(&mirror), "{script}");
+    }
+
+    // A pass without a freeze makes no capture.
+    settle(staging.path());
+    update(&mut mirror, source.path(), staging.path(), Writers::Running).unwrap();
+    assert!(!is_current(&mirror));
+}
+
+#[test]
+fn an_idle_database_is_read_again_only_if_it_can_write_without_a_trace() {
+    const SIZE: u64 = 32 << 20;
+    for (flags, is_mapped, is_read) in [
+        (0, false, false),
+        (0, true, true),
+        (libc::O_DIRECT, false, true),
+    ] {
+        let [source, staging] = directories();
+        let (path, copy) = (source.path().join("rows"), staging.path().join("copy"));
+        fs::write(&path, vec![1; usize::try_from(SIZE).unwrap()]).unwrap();
+        let mut options = File::options();
+        let writer = options
+            .read(true)
+            .write(true)
+            .custom_flags(flags)
+            .open(&path)
+            .unwrap();
+        let _mapping = is_mapped.then(|| Mapping::of(&writer, libc::PROT_WRITE));
+        let mut mirror = Mirror::default();
+        capture(&mut mirror, source.path(), staging.path());
+
+        let before = bytes_read();
+        assert!(mirror.is_current(source.path(), &copy, &|| Ok(())));
+        assert_eq!(
+            bytes_read() - before >= SIZE,
+            is_read,
+            "{flags} {is_mapped}"
+        );
+
+        // To the comparison, this is like a write to the source that leaves its times.
+        shell(
+            &copy,
+            "touch -r rows ../time; echo 2 | dd of=rows conv=notrunc; touch -r ../time rows",
+        );
+        assert_eq!(
+            mirror.is_current(source.path(), &copy, &|| Ok(())),
+            !is_read
+        );
+    }
+}
+
+#[test]
+fn several_threads_copy_the_changes_of_a_large_file_with_holes() {
+    let mut random = StdRng::seed_from_u64(1);
+    let [source, copy] = [(); 2].map(|()| tempfile::tempfile().unwrap());
+    let offsets = [(); 200].map(|()| random.random_range(0..100_u64 << 20));
+    for (file, offsets) in [(&copy, &offsets[..100]), (&source, &offsets[100..])] {
+        for offset in offsets.iter().chain(&[1 << 40]) {
+            file.write_all_at(&random.random::<[u8; 32]>(), *offset)
+                .unwrap();
+        }
+    }
+    differences::check_equal(&source, &copy, &mut || Ok(())).unwrap_err();
+    differences::update(&source, &copy, 4, &mut || Ok(())).unwrap();
+
+    differences::check_equal(&source, &copy, &mut || Ok(())).unwrap();
+    for offset in offsets.into_iter().chain([1 << 40]) {
+        let [wanted, present] = [&source, &copy].map(|file| {
+            let mut bytes = [0; 32];
+            file.read_exact_at(&mut bytes, offset)
+                .map(|()| bytes)
+                .unwrap()
+        });
+        assert_eq!(wanted, present, "{offset}");
+    }
 }

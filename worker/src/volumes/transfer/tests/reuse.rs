@@ -11,6 +11,7 @@ const FILES: [&str; 6] = ["a", "b", "c", "d/e", "d/f", "g"];
 const FILL: &str =
     "mkdir d; for f in a b c d/e d/f; do head -c 1048576 /dev/urandom >$f; done; ln a g";
 const FILLED: u64 = 20 * BLOCK;
+const PAGE: u64 = pages::PAGE as u64;
 
 impl Rig {
     fn filled() -> Self {
@@ -55,7 +56,7 @@ impl Rig {
         };
         self.sent = Sent::default();
         let mut emit = |response: wire::ListBlocksResponse| {
-            response.blocks.iter().for_each(|it| self.sent.add(it));
+            self.sent.add(&response);
             Ok(())
         };
         blocks::list(&self.target, &request, &mut emit).unwrap();
@@ -161,7 +162,7 @@ fn a_move_back_finds_a_change_with_equal_size_and_time_and_keeps_holes() {
     );
     rig.reuse(&request);
     rig.resume();
-    assert_eq!(rig.finish(), BLOCK);
+    assert_eq!(rig.finish(), PAGE);
     let blocks = |side| rig.content(side).join("zeros").metadata().unwrap().blocks();
     assert!(blocks("target") <= blocks("source"), "{}", blocks("target"));
 }
@@ -268,5 +269,25 @@ fn blocks_that_a_power_loss_has_damaged_are_sent_again() {
         "fallocate -p -o 4096 -l 4096 b; truncate -s 600000 c; rm d/e",
     );
     rig.resume();
-    assert_eq!(rig.finish(), (1 + 2 + 4) * BLOCK);
+    assert_eq!(rig.finish(), (1 + 46) * PAGE + (1 + 4) * BLOCK);
+}
+
+#[test]
+fn only_the_changed_pages_are_sent_to_a_target_that_accepts_them() {
+    for (accepts_pages, expected) in [(true, 9 * PAGE), (false, 4 * BLOCK)] {
+        let mut rig = Rig::filled();
+        rig.resume();
+        rig.sent.accepts_pages = accepts_pages;
+        rig.pass(false);
+
+        // Two neighbours in each block, and a page that becomes zeros.
+        let path = rig.content("source").join("b");
+        let file = fs::File::options().write(true).open(path).unwrap();
+        for block in 0..4 {
+            let offset = block * BLOCK + 3 * PAGE - 2;
+            file.write_all_at(b"rows", offset).unwrap();
+        }
+        file.write_all_at(&[0; pages::PAGE], 9 * PAGE).unwrap();
+        assert_eq!(rig.finish(), expected);
+    }
 }

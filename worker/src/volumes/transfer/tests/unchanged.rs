@@ -9,15 +9,6 @@ use crate::volumes::transfer::open_files::OpenFiles;
 
 const SIZE: u64 = 8 << 20;
 
-/// Returns the bytes that this thread has read.
-fn bytes_read() -> u64 {
-    let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
-    let line = counters
-        .lines()
-        .find_map(|line| line.strip_prefix("rchar: "));
-    line.unwrap().parse().unwrap()
-}
-
 /// Returns a rig with two large files, or `None` if its file system keeps no hashes.
 fn filled() -> Option<Rig> {
     let rig = Rig::new();
