@@ -10,7 +10,7 @@ mod spec;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -22,12 +22,15 @@ use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::service::Service;
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
 use skep_proto::task::Task;
+use skep_proto::token::TokenRole;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::actor;
+use crate::problems::kind::NO_QUORUM;
 use crate::rpc::{limits, resolve};
-use crate::state::State;
 use crate::state::stacks::{Grant, stack_of};
+use crate::state::{Problem, State};
 pub use builds::BuildAccess;
 pub(crate) use reach::validate_grant;
 use reach::{Kind, Reach};
@@ -65,8 +68,23 @@ impl<'a> Access<'a> {
         Self::of(state, &actor::current_actor())
     }
 
+    /// For a handler that any manager may run.
+    pub fn of_call(state: &'a State, metadata: &MetadataMap) -> Result<Self, Status> {
+        let actor = metadata
+            .get(actor::HEADER)
+            .and_then(|value| value.to_str().ok());
+        Self::of(state, actor.unwrap_or_default())
+    }
+
     pub fn is_limited(&self) -> bool {
         self.grant.is_some()
+    }
+
+    /// Whether it is a deploy token, which `remote::scope` confines to some services.
+    pub fn is_for_services(&self) -> bool {
+        let stored = self.state.token_named(self.token);
+        !self.is_limited()
+            && stored.is_some_and(|stored| matches!(stored.token.spec.role, TokenRole::Deploy(_)))
     }
 
     pub fn covers(&self, stack: &str) -> bool {
@@ -88,6 +106,15 @@ impl<'a> Access<'a> {
 
     pub fn sees(&self, service: &Service) -> bool {
         !self.is_limited() || stack_of(&service.spec).is_some_and(|stack| self.covers(stack))
+    }
+
+    /// Without a quorum no service can be changed, so that is each stack's problem too.
+    pub fn sees_problem(&self, problem: &Problem) -> bool {
+        let key = &problem.key;
+        let service = || self.state.service(key.object_id.parse().ok()?);
+        !self.is_limited()
+            || key.name == NO_QUORUM.name
+            || key.object_type == "service" && service().is_some_and(|service| self.sees(service))
     }
 
     pub fn sees_task(&self, task: &Task) -> bool {
@@ -181,6 +208,11 @@ impl<'a> Access<'a> {
         self.require(self.sees(service), "that service")
     }
 
+    /// Checks that it may list and remove the copies of a volume.
+    pub fn check_volume(&self, name: &str) -> Result<(), Status> {
+        self.require(self.owns_copies(name), format_args!("volume \"{name}\""))
+    }
+
     /// Checks that it may change or remove a network, secret or config.
     pub fn check_owner(&self, name: &str, labels: &Labels) -> Result<(), Status> {
         self.require(self.owns(labels), format_args!("changes to \"{name}\""))
@@ -224,12 +256,29 @@ impl<'a> Access<'a> {
         self.check_reach(has_addresses.then(|| Reach::new(Kind::Setting, "subnet")))
     }
 
-    /// Checks a spec that is new or replaces that of `old`. What a service of its stack has already was put there by someone
-    /// who had the right.
+    /// Checks a spec that is new or replaces that of `old`.
     pub fn check_spec(&self, spec: &ServiceSpec, old: Option<&Service>) -> Result<(), Status> {
-        if !self.is_limited() {
-            return Ok(());
+        self.check_specs([(spec, old)])
+    }
+
+    /// Checks the specs of a deploy, each with its old service. One refusal names all that the token lacks.
+    pub fn check_specs<'s>(
+        &self,
+        specs: impl IntoIterator<Item = (&'s ServiceSpec, Option<&'s Service>)>,
+    ) -> Result<(), Status> {
+        let mut lacking = BTreeSet::new();
+        for (spec, old) in specs.into_iter().take_while(|_| self.is_limited()) {
+            lacking.append(&mut self.lacking_for(spec, old)?);
         }
+        reach::refusal(self.token, &lacking)
+    }
+
+    /// What a service of its stack has already was put there by someone who had the right.
+    fn lacking_for(
+        &self,
+        spec: &ServiceSpec,
+        old: Option<&Service>,
+    ) -> Result<BTreeSet<Reach>, Status> {
         let stack = stack_of(spec);
         match old {
             None => self.check_new(&spec.name, &spec.labels)?,
@@ -252,7 +301,12 @@ impl<'a> Access<'a> {
                 wanted = &wanted - &self.reach_of(&service.spec);
             }
         }
-        self.check_reach(wanted.pop_first())
+        Ok(wanted)
+    }
+
+    /// Checks that it may read the history of a stack, and run its images.
+    pub fn check_releases(&self, stack: &str) -> Result<(), Status> {
+        self.check_reach((!self.covers(stack)).then(|| Reach::new(Kind::Releases, stack)))
     }
 
     /// Checks that it may run an image, or build on it.
@@ -293,15 +347,8 @@ impl<'a> Access<'a> {
     }
 
     fn check_reach(&self, reach: Option<Reach>) -> Result<(), Status> {
-        match reach.filter(|reach| !self.allows(reach)) {
-            None => Ok(()),
-            Some(reach) => Err(Status::permission_denied(format!(
-                "token \"{}\" may not use {}, which reaches outside its stack; an administrator can create a token with: \
-                 --allow '{reach}'",
-                self.token,
-                reach.describe()
-            ))),
-        }
+        let lacking = reach.filter(|reach| !self.allows(reach));
+        reach::refusal(self.token, &BTreeSet::from_iter(lacking))
     }
 
     fn require(&self, is_allowed: bool, what: impl Display) -> Result<(), Status> {

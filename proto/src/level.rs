@@ -27,6 +27,8 @@ pub enum Feature {
     StateKey,
     /// A restore suspends tokens.
     SuspendedTokens,
+    /// The lifetime and the rights of a token can change.
+    TokenUpdates,
     /// The host's firewall applies to published ports and routes.
     HostFirewall,
     /// Tasks run commands after their start and before their stop.
@@ -64,6 +66,7 @@ impl Feature {
             Self::Rollbacks => "this rollback",
             Self::StateKey => "a separate key for the cluster's state",
             Self::SuspendedTokens => "readmitting a token",
+            Self::TokenUpdates => "updating a token",
             Self::HostFirewall => "applying the host's firewall",
             Self::Hooks => "a service with post_start or pre_stop",
             Self::CapacityDrills => "recording a capacity drill",

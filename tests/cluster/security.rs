@@ -3,6 +3,7 @@
 pub mod autolock;
 pub mod credentials;
 pub mod expired;
+mod promotion;
 pub mod roots;
 pub mod secrets;
 mod stack_tokens;

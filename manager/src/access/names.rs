@@ -1,15 +1,17 @@
 //! Decides by its name whether a volume, an image or a DNS name belongs to a token's stacks. Pure.
 
+use std::sync::Arc;
+
 use skep_proto::file::{File, FileKind};
 use skep_proto::glob;
 use skep_proto::ids::ServiceId;
 use skep_proto::image::{BUILT_IN, Digest, ImageRef, familiar};
 use skep_proto::network::Network;
 use skep_proto::service::Service;
-use skep_proto::spec::{MountSource, STACK_LABEL, ServiceSpec};
+use skep_proto::spec::{MountSource, STACK_IMAGE_LABEL, STACK_LABEL, ServiceSpec, VolumeUse};
 
-use super::Access;
 use super::reach::{Kind, Reach};
+use super::{Access, stack_of};
 
 /// Returns a familiar image name without its tag.
 pub(super) fn repository(name: &str) -> &str {
@@ -100,6 +102,57 @@ impl Access<'_> {
                 .any(|other| is_mounted_by(&other.spec))
     }
 
+    /// Whether a volume that exists is its own, and no service outside its stacks has used or may use it.
+    pub fn owns_copies(&self, name: &str) -> bool {
+        if !self.is_limited() {
+            return true;
+        }
+        let Some(volume) = self.state.volume(name) else {
+            return false;
+        };
+        let mounts = volume
+            .mounts
+            .iter()
+            .map(|((user, _), mount)| (user, &mount.binding));
+        let mut users = volume.users.iter().chain(mounts).peekable();
+        if volume.anonymous.is_some() {
+            return users.peek().is_some()
+                && users.all(|(user, binding)| self.has_had(&user.service, binding.service));
+        }
+
+        let is_mounted_by = |other: &Arc<Service>| {
+            let mut mounts = other.spec.task.container.mounts.iter();
+            mounts.any(|mount| match &mount.source {
+                MountSource::Volume(VolumeUse {
+                    name: Some(theirs), ..
+                }) => glob::matches(&volume_pattern(&other.spec, theirs), name),
+                _ => false,
+            })
+        };
+        self.owns_name(name)
+            && users.all(|(user, binding)| self.has_had(&user.service, binding.service))
+            && !self.other_services().any(is_mounted_by)
+    }
+
+    /// Whether a service is in one of its stacks, or was in a release of one under this ID.
+    fn has_had(&self, service: &str, id: ServiceId) -> bool {
+        if let Some(service) = self.state.service(id) {
+            return self.sees(service);
+        }
+        let stacks = service
+            .rmatch_indices('_')
+            .filter_map(|(end, _)| service.get(..end));
+        let mut releases = stacks
+            .filter(|stack| self.covers(stack))
+            .flat_map(|stack| self.state.releases(stack));
+        releases.any(|release| {
+            release
+                .services
+                .get(service)
+                .is_some_and(|version| version.id == id)
+        })
+    }
+
     /// Whether only services of other stacks have used a volume that matches `pattern`. A stack that Docker's client has
     /// deployed and removed leaves no history, only the names of those services.
     fn was_left_by_others(&self, pattern: &str) -> bool {
@@ -118,26 +171,13 @@ impl Access<'_> {
 
     /// The service `shop_eu_db` with the volume `shop_eu_data` counts as `shop`'s only if `shop` has had it under this ID.
     fn owned_user(&self, volume: &str, service: &str, id: ServiceId) -> bool {
-        if let Some(service) = self.state.service(id) {
-            return self.sees(service);
-        }
-        let stacks = || {
-            service
-                .rmatch_indices('_')
-                .filter_map(|(end, _)| service.get(..end))
-        };
-        let longest_shared = stacks().find(|stack| volume.starts_with(&format!("{stack}_")));
-        let mut releases = stacks()
-            .filter(|stack| self.covers(stack))
-            .flat_map(|stack| self.state.releases(stack));
-
-        longest_shared.is_none_or(|stack| self.covers(stack))
-            || releases.any(|release| {
-                release
-                    .services
-                    .get(service)
-                    .is_some_and(|version| version.id == id)
-            })
+        let mut stacks = service
+            .rmatch_indices('_')
+            .filter_map(|(end, _)| service.get(..end));
+        let longest_shared = stacks.find(|stack| volume.starts_with(&format!("{stack}_")));
+        self.has_had(service, id)
+            || self.state.service(id).is_none()
+                && longest_shared.is_none_or(|stack| self.covers(stack))
     }
 
     /// Whether an image is `STACK_*`, `localhost/STACK_*`, `localhost/STACK` or `localhost/STACK/*`. Any other name could
@@ -155,9 +195,13 @@ impl Access<'_> {
 
     pub(super) fn build_reach(&self, tag: &str) -> Option<Reach> {
         let name = familiar(tag);
-        let is_shared = self
-            .other_services()
-            .any(|other| familiar(&other.spec.task.container.image.name) == name);
+        // A service whose file has a digest keeps that image, whatever the name stands for later.
+        let follows_it = |other: &Arc<Service>| {
+            let written = other.spec.labels.get(STACK_IMAGE_LABEL);
+            familiar(&other.spec.task.container.image.name) == name
+                && written.is_none_or(|written| !written.contains('@'))
+        };
+        let is_shared = self.other_services().any(follows_it);
         (is_shared || !self.owns_image(&name)).then(|| Reach::new(Kind::Build, name))
     }
 
@@ -175,7 +219,7 @@ impl Access<'_> {
         {
             return Some(Reach::new(Kind::Image, digest.to_string()));
         }
-        if name == BUILT_IN || self.owns_image(&name) {
+        if name == BUILT_IN || self.owns_image(&name) || self.may_promote(image) {
             return None;
         }
 
@@ -190,6 +234,19 @@ impl Access<'_> {
                 && images_of(other).any(|used| repository(&used.name) == wanted)
         });
         (is_id || is_local || is_private).then(|| Reach::new(Kind::Image, name))
+    }
+
+    /// Whether a stack whose releases it may read runs exactly this image.
+    fn may_promote(&self, image: &ImageRef) -> bool {
+        let mut users = self
+            .state
+            .services()
+            .filter(|other| other.spec.task.container.image == *image);
+        image.digest.is_some()
+            && users.any(|other| {
+                stack_of(&other.spec)
+                    .is_some_and(|stack| self.allows(&Reach::new(Kind::Releases, stack)))
+            })
     }
 
     /// Whether the cluster knows a digest only under other repositories. A node finds an image by its digest alone.

@@ -1,5 +1,6 @@
 //! What reaches outside a stack, and the entries of `--allow` that permit it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use skep_proto::file::FileKind;
@@ -23,6 +24,8 @@ pub(super) enum Kind {
     Config,
     Image,
     Build,
+    /// The history of another stack, and the images that it has run.
+    Releases,
     Port,
     Host,
     Service,
@@ -31,7 +34,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Bind,
         Self::Volume,
         Self::Network,
@@ -40,6 +43,7 @@ impl Kind {
         Self::Config,
         Self::Image,
         Self::Build,
+        Self::Releases,
         Self::Port,
         Self::Host,
         Self::Service,
@@ -57,6 +61,7 @@ impl Kind {
             Self::Config => "config",
             Self::Image => "image",
             Self::Build => "build",
+            Self::Releases => "releases",
             Self::Port => "port",
             Self::Host => "host",
             Self::Service => "service",
@@ -134,11 +139,34 @@ impl Reach {
         let noun = match self.kind {
             Kind::Bind => "bind mount",
             Kind::Build => "image name",
+            Kind::Releases => "releases of stack",
             Kind::Host => "host name",
             other => other.word(),
         };
         format!("the {noun} {}", self.name)
     }
+}
+
+/// Refuses a token all that it lacks, with the command that allows it.
+pub(super) fn refusal(token: &str, lacking: &BTreeSet<Reach>) -> Result<(), Status> {
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let uses = BTreeMap::from_iter(
+        lacking
+            .iter()
+            .map(|reach| (reach.to_string(), reach.describe())),
+    );
+    // The token's holder chooses these names, and an administrator pastes them into a shell.
+    let flags = uses
+        .keys()
+        .map(|entry| format!(" --allow '{}'", entry.replace('\'', r"'\''")));
+    let flags = String::from_iter(flags);
+    Err(Status::permission_denied(format!(
+        "token \"{token}\" may not use what reaches outside its stack: {}; an administrator can allow that with: skep token \
+         update {token}{flags}",
+        Vec::from_iter(uses.into_values()).join(", ")
+    )))
 }
 
 impl fmt::Display for Reach {

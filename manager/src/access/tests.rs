@@ -386,3 +386,32 @@ fn a_secret_without_a_stack_label_belongs_to_the_stack_in_its_name() {
         assert!(access.check_owner(name, &file.spec.labels).is_err());
     }
 }
+
+#[test]
+fn one_refusal_has_all_entries_as_words_of_a_shell() {
+    let specs = [
+        spec("shop", "shop_a", |spec| publish(spec, Some(22))),
+        spec("shop", "shop_b", |spec| {
+            publish(spec, Some(22));
+            label(spec, "traefik.a'; reboot '", "");
+        }),
+    ];
+    let state = cluster(&[]);
+    let access = Access::of(&state, ACTOR).unwrap();
+    let refusal = access.check_specs(specs.iter().map(|spec| (spec, None)));
+    let command =
+        r"skep token update ci --allow 'label=traefik.a'\''; reboot '\''' --allow 'port=22'";
+    assert!(refusal.unwrap_err().message().ends_with(command));
+}
+
+#[test]
+fn every_service_option_is_free_unless_it_reaches_outside() {
+    let refused = skep_proto::option::ALL.iter().filter(|option| {
+        let spec = spec("shop", "shop_web", |spec| label(spec, option.label, "auto"));
+        check(&[], &spec).is_err()
+    });
+    assert_eq!(
+        Vec::from_iter(refused.map(|option| option.flag)),
+        ["priority", "preempt", "backup-bind"]
+    );
+}

@@ -14,6 +14,7 @@ use skep_proto::wire::backups_server::Backups;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
+use crate::access::Access;
 use crate::backups::calls::{self, BackupCalls, Session, write_entry};
 use crate::backups::catalog::{self, Listing, Wanted};
 use crate::backups::{check, restores, runs, sources, switch};
@@ -96,10 +97,10 @@ impl Backups for Control {
         request: Request<wire::StartBackupRequest>,
     ) -> RpcResult<wire::StartBackupResponse> {
         let (state, message) = (self.read().await?, request.into_inner());
-        check_writable(&state)?;
+        let access = Access::current(&state)?;
         let (mut name, mut warnings) = (CLUSTER.to_owned(), Vec::new());
-        if message.service != CLUSTER {
-            let service = resolve::service(&state, &message.service)?;
+        if message.service != CLUSTER || access.is_limited() {
+            let service = access.service(&message.service)?;
             name.clone_from(&service.spec.name);
             if !sources::may_have_data(&state, &service) {
                 return Err(Status::failed_precondition(format!(
@@ -109,6 +110,7 @@ impl Backups for Control {
             }
             warnings = sources::warnings(&state, &service);
         }
+        check_writable(&state)?;
 
         self.change_backups(&message.request, &|state| {
             Ok(vec![runs::request(state, &name)])
@@ -126,6 +128,11 @@ impl Backups for Control {
         request: Request<wire::GetBackupRunRequest>,
     ) -> RpcResult<wire::GetBackupRunResponse> {
         let (state, message) = (self.read().await?, request.into_inner());
+        let access = Access::current(&state)?;
+        // The records go by name, and the reference must not be taken for the ID of another service.
+        if access.is_limited() && access.service(&message.service)?.spec.name != message.service {
+            return Err(Status::invalid_argument("service: expected its name"));
+        }
         let record = state.backup_records().get(&message.service);
         let record =
             record.filter(|_| message.run <= runs::requested_run(&state, &message.service));

@@ -245,6 +245,7 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v1.Tokens/GetToken", Permission::Read),
     ("/skep.v1.Tokens/RemoveToken", Permission::Admin),
     ("/skep.v1.Tokens/ReadmitToken", Permission::Admin),
+    ("/skep.v1.Tokens/UpdateToken", Permission::Admin),
     // A deploy token needs a right of its own for this.
     ("/skep.v1.Streams/Logs", Permission::ReadOrDeploy),
     ("/skep.v1.Streams/Usage", Permission::Read),

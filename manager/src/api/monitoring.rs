@@ -12,6 +12,7 @@ use tokio::task::JoinError;
 use tonic::{Request, Response, Status};
 
 use super::Control;
+use crate::access::Access;
 use crate::leader::lost_quorum;
 use crate::leader::monitor::Listing;
 use crate::problems::{causes, service_status};
@@ -40,7 +41,7 @@ impl Monitoring for Control {
 
         let listing = self.monitor.list(&self.store, &self.live).await;
         let listing = listing.map_err(|error| not_listed(&error))?;
-        Ok(Response::new(self.show_status(&listing, request.get_ref())))
+        self.show_status(&listing, &request).map(Response::new)
     }
 
     async fn get_local_status(
@@ -59,7 +60,7 @@ impl Monitoring for Control {
         let lost = self.monitor.leaderless_since().unwrap_or_else(wall_time);
         let listing = lost_quorum::list(&self.store, reachable, lost);
         let listing = listing.await.map_err(|error| not_listed(&error))?;
-        Ok(Response::new(self.show_status(&listing, request.get_ref())))
+        self.show_status(&listing, &request).map(Response::new)
     }
 
     async fn get_usage(
@@ -93,11 +94,20 @@ impl Control {
     fn show_status(
         &self,
         listing: &Listing,
-        request: &wire::GetStatusRequest,
-    ) -> wire::GetStatusResponse {
+        request: &Request<wire::GetStatusRequest>,
+    ) -> Result<wire::GetStatusResponse, Status> {
         let (state, facts) = (&listing.state, &listing.facts);
+        let access = Access::of_call(state, request.metadata())?;
+        let visible = listing
+            .problems
+            .iter()
+            .filter(|problem| access.sees_problem(problem));
+        let visible = Vec::from_iter(visible.cloned());
+        let mut releases = super::stacks::open_releases(state);
+        releases.retain(|release| access.covers(&release.stack));
+
         let mut worst = BTreeMap::new();
-        for key in listing.problems.iter().map(|problem| &problem.key) {
+        for key in visible.iter().map(|problem| &problem.key) {
             if key.object_type == "service" {
                 worst
                     .entry(key.object_id.as_str())
@@ -105,9 +115,13 @@ impl Control {
             }
         }
 
-        let services = || state.services().filter(|service| service.removed.is_none());
+        let services = || {
+            state
+                .services()
+                .filter(|service| service.removed.is_none() && access.sees(service))
+        };
         let statuses = services()
-            .take_while(|_| request.service_statuses)
+            .take_while(|_| request.get_ref().service_statuses)
             .map(|service| {
                 let id = service.id.to_string();
                 let status = worst.get(id.as_str()).copied();
@@ -118,12 +132,9 @@ impl Control {
         let up = state
             .nodes()
             .filter(|node| node.status.state == NodeState::Up);
-        let problems = listing
-            .problems
-            .iter()
-            .zip(causes(state, &listing.problems));
+        let problems = visible.iter().zip(causes(state, &visible));
         let total = services().count();
-        wire::GetStatusResponse {
+        Ok(wire::GetStatusResponse {
             problems: problems
                 .map(|(problem, cause)| show_problem(problem, cause))
                 .collect(),
@@ -134,14 +145,14 @@ impl Control {
             nodes: count(up.count(), state.nodes().count()),
             services: count(total.saturating_sub(worst.len()), total),
             service_statuses: statuses.collect(),
-            releases: super::stacks::open_releases(state),
+            releases,
             backups_version: state
                 .backup_records()
                 .values()
                 .map(|record| record.version)
                 .max()
                 .unwrap_or(0),
-        }
+        })
     }
 }
 

@@ -15,12 +15,13 @@ use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::{Control, Unresolved, retry_on_conflict, services};
+use crate::access::Access;
 use crate::cron;
 use crate::drills::displacement_refusals;
 use crate::images::placement::for_failover;
 use crate::plan::{self, Liveness, predict_loss};
 use crate::raft_store::wall_time;
-use crate::rpc::{errors, resolve};
+use crate::rpc::errors;
 use crate::state::{Answer, Operation, RunStatus, State};
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -32,13 +33,16 @@ impl Scheduling for Control {
         request: Request<wire::ListJobsRequest>,
     ) -> RpcResult<wire::ListJobsResponse> {
         let (state, reference) = (self.read().await?, &request.get_ref().job);
+        let access = Access::current(&state)?;
         let mut jobs: Vec<wire::Job> = if reference.is_empty() {
-            let services = state.services().filter(|it| it.removed.is_none());
+            let services = state
+                .services()
+                .filter(|service| service.removed.is_none() && access.sees(service));
             services
                 .filter_map(|it| show(&state, it, false).ok())
                 .collect()
         } else {
-            let service = resolve::service(&state, reference)?;
+            let service = access.service(reference)?;
             vec![show(&state, &service, true).map_err(Status::failed_precondition)?]
         };
         jobs.sort_by(|one, other| one.name.cmp(&other.name));
@@ -274,10 +278,10 @@ impl Control {
         ) -> Result<Option<Operation>, String>,
     ) -> Result<ServiceId, Status> {
         let state = self.read().await?;
-        if let Some(id) = services::answered(&state, request)? {
-            return Ok(id);
+        let service = Access::current(&state)?.service(reference)?;
+        if services::answered(&state, request)? == Some(service.id) {
+            return Ok(service.id);
         }
-        let service = resolve::service(&state, reference)?;
         let changed = change(&state, &service, (self.store.now(), wall_time()));
         if let Some(operation) = changed.map_err(Status::failed_precondition)? {
             self.commit_with(

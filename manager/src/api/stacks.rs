@@ -139,18 +139,45 @@ impl Stacks for Control {
         request: Request<wire::ListReleasesRequest>,
     ) -> Result<Response<wire::ListReleasesResponse>, Status> {
         let stack = &request.get_ref().stack;
-        let state = self.read_stack(stack).await?;
+        validate::name("STACK", stack).map_err(|error| errors::invalid(&error))?;
+        let state = self.read().await?;
+        let access = Access::current(&state)?;
+        // The plan of a rollback has whole specs.
+        if request.get_ref().plan_rollback_to.is_some() {
+            access.check_stack(stack)?;
+        }
+        access.check_releases(stack)?;
+
+        let services = || {
+            state
+                .stack_services(stack)
+                .filter(|service| service.removed.is_none())
+        };
+        let images = services().map(|service| {
+            (
+                service.spec.name.clone(),
+                (&service.spec.task.container.image).into(),
+            )
+        });
+        let anonymous_data = access.covers(stack).then(|| anonymous_data(&state, stack));
         let releases = history::of(&state, stack).into_iter();
+        let mut releases = Vec::from_iter(releases.map(|release| show(&state, release)));
+        // An error may quote the output of a task.
+        for release in releases.iter_mut().take_while(|_| !access.covers(stack)) {
+            release.error.clear();
+        }
         let rollback_plan = request
             .get_ref()
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
         Ok(Response::new(wire::ListReleasesResponse {
             takes_deploys: state.has(Feature::Releases),
-            anonymous_data: anonymous_data(&state, stack),
+            anonymous_data: anonymous_data.unwrap_or_default(),
+            images: images.take_while(|_| !access.is_for_services()).collect(),
+            is_updating: services().any(|service| service.unfinished().is_some()),
             built: built_services(&state, stack),
             rollback_plan: rollback_plan.transpose()?,
-            releases: releases.map(|release| show(&state, release)).collect(),
+            releases,
             is_busy: state
                 .releases(stack)
                 .iter()

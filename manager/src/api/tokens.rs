@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use skep_proto::channel::root_digest;
 use skep_proto::ids::TokenId;
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
 use skep_proto::wire::{self, WireError, WireId};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
-use super::Control;
+use super::{Control, retry_on_conflict};
 use crate::access::validate_grant;
 use crate::actor;
 use crate::raft_store::wall_time;
@@ -150,6 +151,74 @@ impl wire::tokens_server::Tokens for Control {
         }
         Ok(Response::new(wire::ReadmitTokenResponse::default()))
     }
+
+    async fn update_token(
+        &self,
+        request: Request<wire::UpdateTokenRequest>,
+    ) -> Result<Response<wire::Token>, Status> {
+        let updated = retry_on_conflict(|| self.change_token(request.get_ref())).await?;
+        Ok(Response::new(wire::Token::from(&updated)))
+    }
+}
+
+impl Control {
+    async fn change_token(&self, message: &wire::UpdateTokenRequest) -> Result<Token, Status> {
+        let request = known(wire::request_id(&message.request))?;
+        let state = self.read().await?;
+        if !state.has(Feature::TokenUpdates) {
+            let text = UpgradeNeeded(Feature::TokenUpdates).to_string();
+            return Err(Status::failed_precondition(text));
+        }
+        let found = resolve::token(&state, &message.reference)?;
+        let mut stored = StoredToken::clone(&found);
+        if state.answered(request).is_some() {
+            return Ok(stored.token);
+        }
+
+        if message.renews {
+            stored.token.expires = ends(message.lasts_ms)?;
+        }
+        let token = stored.token.clone();
+        let grant = changed_grant(state.grant(token.id).map(Arc::as_ref), message)?;
+        let rights =
+            grant.map(|grant| StackRecord::Grant(token.id, Arc::new(grant)).into_operation());
+        // The token's version also keeps two updates from overwriting each other's rights.
+        let changes = vec![Change::PutToken(Arc::new(stored))];
+        self.commit_with(request, Answer::Done, changes, Vec::from_iter(rights))
+            .await?;
+        Ok(token)
+    }
+}
+
+/// Returns the rights of a stack token after an update, if that names any.
+fn changed_grant(
+    old: Option<&Grant>,
+    message: &wire::UpdateTokenRequest,
+) -> Result<Option<Grant>, Status> {
+    if message.allowed.is_empty() && message.disallowed.is_empty() {
+        return Ok(None);
+    }
+    let no_stack =
+        || Status::invalid_argument("--allow and --allow-rm apply only to a stack token");
+    let mut grant = old.ok_or_else(no_stack)?.clone();
+
+    // A misspelt entry would leave the right in force.
+    if let Some(entry) = message
+        .disallowed
+        .iter()
+        .find(|entry| !grant.allowed.contains(entry))
+    {
+        return Err(Status::invalid_argument(format!(
+            "--allow-rm {entry}: the token has no such entry; it has: {}",
+            grant.allowed.join(", ")
+        )));
+    }
+    grant
+        .allowed
+        .retain(|entry| !message.disallowed.contains(entry) && !message.allowed.contains(entry));
+    grant.allowed.extend(message.allowed.iter().cloned());
+    validate_grant(&grant)?;
+    Ok(Some(grant))
 }
 
 fn check_stack_token(spec: &TokenSpec, grant: &Grant) -> Result<(), Status> {

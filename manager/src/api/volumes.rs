@@ -15,6 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 use super::{Control, retry_on_conflict};
+use crate::access::Access;
 use crate::plan::level;
 use crate::plan::{standby, volumes};
 use crate::raft_store::wall_time;
@@ -34,11 +35,16 @@ impl ClusterVolumes for Control {
     ) -> RpcResult<wire::ListCopiesResponse> {
         let state = self.read_volumes().await?;
         let node = optional_node(&state, &request.get_ref().node)?;
-        Ok(Response::new(list::copies(
-            &state,
-            &request.get_ref().name,
-            node,
-        )))
+        let mut response = list::copies(&state, &request.get_ref().name, node);
+
+        let access = Access::current(&state)?;
+        response
+            .copies
+            .retain(|copy| access.owns_copies(&copy.name));
+        response
+            .waiting
+            .retain(|task| access.owns_copies(&task.volume));
+        Ok(Response::new(response))
     }
 
     async fn use_copy(
@@ -64,8 +70,10 @@ impl ClusterVolumes for Control {
         request: Request<wire::RemoveCopyRequest>,
     ) -> RpcResult<wire::RemoveCopyResponse> {
         let (state, message) = (self.read_volumes().await?, request.into_inner());
-        let (name, node) = (message.name, resolve::node(&state, &message.node)?);
+        let name = message.name;
         check_name(&name)?;
+        Access::current(&state)?.check_volume(&name)?;
+        let node = resolve::node(&state, &message.node)?;
         volumes::check_removal(&state, &name, &node).map_err(Status::failed_precondition)?;
         let host = &node.description.hostname;
         let users = state

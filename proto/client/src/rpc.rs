@@ -98,6 +98,7 @@ methods! {
         LIST_TOKENS = ListTokens(wire::ListTokensRequest) -> wire::ListTokensAnswer;
         GET_TOKEN = GetToken(wire::GetTokenRequest) -> wire::Token;
         REMOVE_TOKEN = RemoveToken(wire::RemoveTokenRequest) -> wire::RemoveTokenAnswer, request_id;
+        UPDATE_TOKEN = UpdateToken(wire::UpdateTokenRequest) -> wire::Token, request_id;
         READMIT_TOKEN = ReadmitToken(wire::ReadmitTokenRequest) -> wire::ReadmitTokenResponse, request_id;
     }
 

@@ -69,13 +69,13 @@ const REFUSED: &[(&str, &str, &str)] = &[
 ];
 
 /// Runs scripts on a manager, in which `ci` and `docker` have the rights of the stack `shop`.
-struct Shell {
-    cluster: Cluster,
+pub(super) struct Shell {
+    pub(super) cluster: Cluster,
     prelude: String,
 }
 
 impl Shell {
-    fn new() -> Self {
+    pub(super) fn new() -> Self {
         let tree = packages::tools(&["docker.io", "containerd", "runc"]);
         let cluster = Cluster::up_with(SKEP, 1, 0, &["--engine-api-addr=0.0.0.0:2376"]);
         for name in ["localhost/box", "blog_app"] {
@@ -116,14 +116,14 @@ skep-tested token create {rights} -o token ci; skep-tested token create {rights}
     }
 
     #[track_caller]
-    fn succeeds(&self, script: &str) -> String {
+    pub(super) fn succeeds(&self, script: &str) -> String {
         let output = self.run(script);
         assert_eq!(output.code, 0, "{script}: {}", output.out);
         output.out
     }
 
     #[track_caller]
-    fn refuses(&self, script: &str, reason: &str) {
+    pub(super) fn refuses(&self, script: &str, reason: &str) {
         let output = self.run(script);
         assert!(
             output.code != 0 && output.out.contains(reason),
@@ -204,21 +204,19 @@ fn assert_other_commands_are_refused(shell: &Shell) {
     ] {
         shell.refuses(&format!("docker {command}"), "only for its stacks");
     }
-    for command in [
-        "node ls",
-        "status",
-        "token create more",
-        "events --until 0s",
-    ] {
+    for command in ["node ls", "token create more", "events --until 0s"] {
         shell.refuses(&format!("ci {command}"), "the role stack");
     }
     for command in [
-        "stack history blog",
+        "backup now blog_web",
+        "job run blog_web",
         "stack rollback blog",
         "task exec blog_web true",
     ] {
         shell.refuses(&format!("ci {command}"), "not for");
     }
+    shell.refuses("ci stack history blog", "releases=blog");
+    shell.refuses("ci backup now --cluster", "not for");
 }
 
 #[test]

@@ -168,7 +168,7 @@ fn the_loss_of_the_leader_goes_as_predicted_and_repeats_no_run() {
         serde_json::from_str(&cluster.skep_output(on, "drill capacity --format json").out).unwrap();
     let predicted = predicted.iter().find(|it| it["name"] == *lost).unwrap();
     assert_eq!(predicted["survives"], true, "{predicted}");
-    let job = "service create --name tick --mode replicated-job --schedule '*/2 * * * * *' --schedule-overlap replace skep/hello";
+    let job = "service create --name tick --schedule '*/2 * * * * *' --schedule-overlap replace skep/hello";
     ends(&cluster, job, 0, "");
     let times = || {
         let runs = cluster

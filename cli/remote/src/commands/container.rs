@@ -5,10 +5,11 @@ mod stats;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
+use std::slice::from_ref;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use serde::Serialize;
-use skep_client::rpc;
+use skep_client::{Code, rpc};
 use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::time::WallTime;
 use skep_proto::wire;
@@ -16,7 +17,8 @@ use skep_proto::wire::container_act_request::What;
 
 use super::client::Client;
 use super::rows::{self, ago, stamp};
-use super::{docker, exec, logs, standalone};
+use super::standalone::args::StandaloneCommand;
+use super::{docker, exec, logs, service, standalone};
 use crate::args::objects::InspectArgs;
 use crate::output::aligned::aligned;
 use crate::output::size::decimal;
@@ -26,6 +28,21 @@ use args::{ContainerCommand, ContainerLsArgs};
 /// Runs a `skep container` command.
 pub(crate) async fn run(client: &Client, command: ContainerCommand) -> anyhow::Result<ExitCode> {
     match command {
+        ContainerCommand::Logs(args) if are_in_cluster(client, &args.objects).await => {
+            logs::run(client, args, logs::LogTarget::Services).await
+        }
+        ContainerCommand::Exec(args) if are_in_cluster(client, from_ref(&args.object)).await => {
+            exec::run(client, args, exec::ExecScope::Cluster).await
+        }
+        ContainerCommand::Standalone(StandaloneCommand::Restart(args))
+            if are_in_cluster(client, &args.containers).await =>
+        {
+            ensure!(
+                args.signal.is_none() && args.timeout.is_none(),
+                "--signal and --timeout apply only to containers; a service has --stop-signal and --stop-grace-period"
+            );
+            service::restart(client, &args.containers).await
+        }
         ContainerCommand::Standalone(command) => standalone::run(client, command).await,
         ContainerCommand::Prune(args) => standalone::prune(client, args).await,
         ContainerCommand::Ls(args) => ls(client, args).await,
@@ -44,6 +61,33 @@ pub(crate) async fn run(client: &Client, command: ContainerCommand) -> anyhow::R
             act(client, args.containers, What::Unpause(wire::ExecNothing {})).await
         }
     }
+}
+
+/// Whether each reference names a service or a task, and no container of this node.
+async fn are_in_cluster(client: &Client, references: &[String]) -> bool {
+    let client = client.once();
+    for reference in references {
+        let container = wire::InspectContainerRequest {
+            reference: reference.clone(),
+        };
+        // A token reaches no containers.
+        let found = client.call(rpc::INSPECT_CONTAINER, &container).await;
+        if !found.is_err_and(|error| matches!(error.code, Code::NotFound | Code::PermissionDenied))
+        {
+            return false;
+        }
+
+        let object = wire::GetRequest {
+            reference: reference.clone(),
+            ..Default::default()
+        };
+        if client.call(rpc::GET_SERVICE, &object).await.is_err()
+            && client.call(rpc::GET_TASK, &object).await.is_err()
+        {
+            return false;
+        }
+    }
+    true
 }
 
 /// A container in a list.

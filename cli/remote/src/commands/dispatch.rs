@@ -87,8 +87,6 @@ fn scope(command: &RootCommand) -> Scope {
 /// Returns what does the work of a node's command for a task on any node.
 fn cluster_command(command: &RootCommand) -> Option<&'static str> {
     match command {
-        RootCommand::Container(ContainerCommand::Exec(_)) => Some("task exec"),
-        RootCommand::Container(ContainerCommand::Logs(_)) => Some("service logs"),
         RootCommand::Container(ContainerCommand::Stats(_)) => Some("service stats"),
         RootCommand::Container(ContainerCommand::Top(_)) => Some("task debug"),
         RootCommand::Container(ContainerCommand::Standalone(StandaloneCommand::Cp(_))) => {

@@ -30,7 +30,7 @@ use super::rows::{ago, time};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::commands::models::{self, to_json};
 use crate::output::{self, Column};
-use args::{CreateArgs, ReadmitArgs, TokenCommand, TokenLifetime, TokenRoleArg};
+use args::{CreateArgs, ReadmitArgs, TokenCommand, TokenLifetime, TokenRoleArg, UpdateArgs};
 use certificates::CertificateFiles;
 use file::TokenFile;
 
@@ -43,6 +43,7 @@ pub(crate) async fn run(client: &Client, command: TokenCommand) -> anyhow::Resul
         },
         TokenCommand::Ls(args) => ls(client, args).await,
         TokenCommand::Inspect(args) => inspect(client, args).await,
+        TokenCommand::Update(args) => update(client, args).await,
         TokenCommand::Rm(args) => rm(client, args).await,
         TokenCommand::Readmit(args) => readmit(client, args).await,
     }
@@ -72,10 +73,7 @@ fn spec(args: &CreateArgs) -> anyhow::Result<TokenSpec> {
 }
 
 fn lifetime(args: &CreateArgs) -> Option<Duration> {
-    match args.expires.unwrap_or_default() {
-        TokenLifetime::For(lasts) => Some(lasts),
-        TokenLifetime::Always => None,
-    }
+    args.expires.unwrap_or_default().duration()
 }
 
 /// Stores a token with the digest of its secret or certificate.
@@ -106,8 +104,7 @@ async fn store(
     Ok(client.call(rpc::CREATE_TOKEN, &message).await?)
 }
 
-fn validity(response: &wire::CreateTokenAnswer) -> String {
-    let end = response.expires_ms.map(WallTime::from_unix_millis);
+fn validity(end: Option<WallTime>) -> String {
     format!("until {}", end.map_or("it is removed".into(), time))
 }
 
@@ -137,7 +134,7 @@ async fn create_certificate(
         "Token \"{}\" is valid {}. To use it with a manager that has engine-api-addr set:\n\n    export \
          DOCKER_HOST=tcp://MANAGER:2376 DOCKER_TLS_VERIFY=1 DOCKER_CERT_PATH={}",
         args.name,
-        validity(&response),
+        validity(response.expires_ms.map(WallTime::from_unix_millis)),
         directory.display()
     ));
     Ok(ExitCode::SUCCESS)
@@ -164,7 +161,7 @@ async fn create(client: &Client, args: &CreateArgs) -> anyhow::Result<ExitCode> 
 
     let file = args.output.as_deref().unwrap_or(Path::new("FILE"));
     let file = file.display();
-    let until = validity(&response);
+    let until = validity(response.expires_ms.map(WallTime::from_unix_millis));
     output::notice(&format!(
         "Token \"{}\" is valid {until}. It is not shown again. To use it, run on the client machine:\n\n    skep \
          context create NAME --host tcp://{} --token {file}",
@@ -186,6 +183,28 @@ async fn take_back(client: &Client, id: TokenId, error: anyhow::Error) -> anyhow
             "the token exists without its secret, and cannot be removed ({failed}); run: skep token rm {id}"
         )),
     }
+}
+
+async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
+    let message = wire::UpdateTokenRequest {
+        reference: args.token,
+        renews: args.expires.is_some(),
+        lasts_ms: args
+            .expires
+            .and_then(TokenLifetime::duration)
+            .map(wire::millis),
+        allowed: args.allow,
+        disallowed: args.allow_rm,
+        ..Default::default()
+    };
+    let token = Token::try_from(client.call(rpc::UPDATE_TOKEN, &message).await?)?;
+    let name = &token.spec.name;
+    output::notice(&format!(
+        "Token \"{name}\" is valid {}.",
+        validity(token.expires)
+    ));
+    output::line(name)?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A token in a list.

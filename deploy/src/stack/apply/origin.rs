@@ -25,4 +25,6 @@ pub struct ImageOptions<'a> {
     pub logins: Option<&'a LoginLookup<'a>>,
     /// The names of the services whose images do not exist yet, and are not resolved.
     pub unbuilt: &'a [String],
+    /// The stack whose images the services have taken.
+    pub source: Option<&'a str>,
 }

@@ -46,6 +46,7 @@ impl Submission {
     ) -> anyhow::Result<Self> {
         let mut start = wire::PlannedStack {
             stack: desired.stack.clone(),
+            images_from: images.source.unwrap_or_default().to_owned(),
             ..Default::default()
         };
         let mut parts = Vec::new();

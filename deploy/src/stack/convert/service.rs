@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::network::Predefined;
+use skep_proto::option::{AUTO, SCHEDULE};
 use skep_proto::port::host_address;
 use skep_proto::spec::{
     EndpointMode, FileUse, Mode, PLATFORM_LABEL, PortSpec, Protocol, PublishMode, RestartCondition,
@@ -40,6 +41,9 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
     };
     for (key, fields) in services {
         let mut service = one(key, &fields, names)?;
+        if implies_job(&fields, &service.spec)? {
+            convert_to_job(&mut service.spec);
+        }
         if let Some(extension) = fields.below("x-skep")? {
             super::options::apply(&extension, &mut service.spec, &names.secrets, full_name)?;
             super::options::secret_variables(&extension, &mut service)?;
@@ -47,7 +51,9 @@ pub fn all(root: &Fields<'_>, names: &Names<'_>) -> Result<Vec<DesiredService>, 
         if let Some(extension) = root.below("x-skep")? {
             super::options::inherit(&extension, fields.get("x-skep"), &mut service.spec)?;
         }
-        if jobs.contains(key) {
+        // A service that is not always restarted completes anyway, and one created by an earlier deploy cannot become a
+        // job.
+        if jobs.contains(key) && service.spec.task.restart.condition == RestartCondition::Any {
             convert_to_job(&mut service.spec);
         }
         service.keys = ServiceKeys::of(key, root.get("services").and_then(|all| all.get(key)));
@@ -81,12 +87,18 @@ fn jobs(services: &[(&str, Fields<'_>)]) -> Result<BTreeSet<String>, ComposeErro
     Ok(found)
 }
 
+/// Whether a service has a schedule, and no `deploy.mode`.
+fn implies_job(fields: &Fields<'_>, spec: &ServiceSpec) -> Result<bool, ComposeError> {
+    let text = |section: &str, key: &str| match fields.below(section)? {
+        Some(section) => section.owned(key),
+        None => Ok(None),
+    };
+    let schedule = text("x-skep", SCHEDULE.key)?.filter(|text| !text.eq_ignore_ascii_case(AUTO));
+    let has_schedule = schedule.is_some() || spec.labels.contains_key(SCHEDULE.label);
+    Ok(has_schedule && text("deploy", "mode")?.is_none())
+}
+
 fn convert_to_job(spec: &mut ServiceSpec) {
-    // A service that is not always restarted completes anyway, and one created by an earlier deploy cannot become a
-    // job.
-    if spec.task.restart.condition != RestartCondition::Any {
-        return;
-    }
     if let Mode::Replicated { replicas } = spec.mode {
         spec.mode = Mode::ReplicatedJob {
             total: replicas,

@@ -95,8 +95,13 @@ impl Control {
             self.add_file(&mut draft, file, &edited).await?;
         }
 
-        self.stage_services(&state, &mut draft, submission.services)
-            .await?;
+        self.stage_services(
+            &state,
+            &mut draft,
+            submission.services,
+            &submission.images_from,
+        )
+        .await?;
         let mut seen = BTreeSet::new();
         draft
             .response

@@ -23,6 +23,8 @@ pub(super) struct Submission {
     pub release: Vec<u8>,
     /// The names that the audit log has for this request.
     pub references: BTreeSet<String>,
+    /// The stack whose images are taken as they are, if any.
+    pub images_from: String,
     pub removals: Vec<(u32, ServiceId)>,
     pub networks: Vec<(u32, NetworkId, NetworkSpec)>,
     pub files: Vec<WantedFile>,
@@ -63,6 +65,7 @@ impl Submission {
         let mut submission = Self {
             stack: start.stack,
             release: start.release,
+            images_from: start.images_from,
             references: BTreeSet::from_iter(start.references),
             ..Self::default()
         };

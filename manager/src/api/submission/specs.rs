@@ -15,7 +15,7 @@ use tonic::Status;
 use super::draft::{Draft, Refusal};
 use super::request::WantedService;
 use crate::access::Access;
-use crate::api::images::ImageOptions;
+use crate::api::images::{ImageOptions, ResolvedBy};
 use crate::api::{Control, files, rollout, services, warnings};
 use crate::plan::affinity::check_consistent;
 use crate::plan::{Author, version, volumes};
@@ -61,8 +61,12 @@ impl Control {
         &self,
         state: &State,
         draft: &mut Draft,
-        wanted: Vec<WantedService>,
+        mut wanted: Vec<WantedService>,
+        images_from: &str,
     ) -> Result<(), Refusal> {
+        if !images_from.is_empty() {
+            take_resolved(state, images_from, &mut wanted).map_err(Refusal::at(0))?;
+        }
         let control = self.resolving_once();
         let resolving = Vec::from_iter(
             wanted
@@ -73,9 +77,25 @@ impl Control {
             .buffered(CONCURRENCY)
             .try_collect()
             .await?;
+        let mut touched = Vec::new();
         for candidate in &mut candidates {
+            draft.bind(candidate);
+            if candidate.is_edited || candidate.is_moved || draft.is_rotated(&candidate.wanted.spec)
+            {
+                touched.push(candidate);
+            }
+        }
+
+        // The next steps tell which objects exist.
+        let specs = touched
+            .iter()
+            .map(|candidate| (&candidate.wanted.spec, candidate.old.as_deref()));
+        Access::current(&draft.state)
+            .and_then(|access| access.check_specs(specs))
+            .map_err(Refusal::at(0))?;
+        for candidate in touched {
             draft
-                .complete(candidate)
+                .pin_files(candidate)
                 .map_err(Refusal::at(candidate.wanted.index))?;
         }
         plan_migrations(&draft.state, &mut candidates);
@@ -163,6 +183,23 @@ impl Control {
     }
 }
 
+/// Keeps the images that the stack `source` runs from being resolved again. Their registry may be down, and a later build may
+/// have taken their name.
+fn take_resolved(state: &State, source: &str, wanted: &mut [WantedService]) -> Result<(), Status> {
+    validate::name("--images-from", source).map_err(|error| errors::invalid(&error))?;
+    Access::current(state)?.check_releases(source)?;
+    for service in wanted {
+        let task = &mut service.spec.task;
+        let mut others = state.stack_services(source).map(|other| &other.spec.task);
+        if let Some(other) = others.find(|other| other.container.image == task.container.image) {
+            task.platforms.clone_from(&other.platforms);
+            service.image.keep_platforms = true;
+            service.image.by = ResolvedBy::Nodes;
+        }
+    }
+    Ok(())
+}
+
 /// Returns the service that `spec` replaces, if the caller may see it and has read its revision `base`.
 fn current(
     state: &State,
@@ -218,8 +255,8 @@ fn plan_migrations(state: &State, candidates: &mut [Candidate]) {
 }
 
 impl Draft {
-    /// Gives a spec the real IDs of its networks, secrets and configs, and their revisions.
-    fn complete(&mut self, candidate: &mut Candidate) -> Result<(), Status> {
+    /// Gives a spec the real IDs of its networks, secrets and configs.
+    fn bind(&mut self, candidate: &mut Candidate) {
         let spec = &mut candidate.wanted.spec;
         for used in &mut spec.task.networks {
             used.network = self
@@ -239,17 +276,20 @@ impl Draft {
             }
         }
 
-        let old = candidate.old.as_ref();
-        if let Some(old) = old {
+        if let Some(old) = &candidate.old {
             self.behind.remove(&old.id);
         }
-        let is_rotated = uses(&spec.task).any(|(id, _)| self.rotated.contains_key(&id));
-        if !(candidate.is_edited || candidate.is_moved || is_rotated) {
-            return Ok(());
-        }
+    }
 
-        // The next steps tell which objects exist.
-        Access::current(&self.state)?.check_spec(spec, old.map(AsRef::as_ref))?;
+    fn is_rotated(&self, spec: &ServiceSpec) -> bool {
+        uses(&spec.task).any(|(id, _)| self.rotated.contains_key(&id))
+    }
+
+    /// Gives a spec that changes the revisions of its secrets and configs.
+    fn pin_files(&self, candidate: &mut Candidate) -> Result<(), Status> {
+        let spec = &mut candidate.wanted.spec;
+        let old = candidate.old.as_ref();
+        let is_rotated = self.is_rotated(spec);
         let before = old.map(|old| &*old.spec);
         services::check_end_of_backups(spec, before)?;
         files::pin(&self.state, spec, before)?;

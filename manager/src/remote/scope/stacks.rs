@@ -59,6 +59,11 @@ impl Bearer<'_> {
             match &mut message.change {
                 Some(Change::Start(start)) => {
                     self.check_stack(&start.stack)?;
+                    if !start.images_from.is_empty() {
+                        return Err(
+                            self.refused("may not use --images-from; that needs a stack token")
+                        );
+                    }
                     let release = wire::request_id(&start.release).ok();
                     let release = release.and_then(|id| self.state.release_with(&start.stack, id));
                     // The services have moved on since the first request, and the leader reads nothing more.

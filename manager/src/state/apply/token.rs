@@ -1,8 +1,9 @@
-//! Applies token changes. A token's spec is immutable, because both its holder and its issuer rely on it. Pure.
+//! Applies token changes. A token's name, role and secret never change, because both its holder and its issuer rely on them. Pure.
 
 use std::sync::Arc;
 
 use skep_proto::ids::TokenId;
+use skep_proto::level::Feature;
 use skep_proto::token::{MAX_TOKENS, StoredToken, Token};
 
 use super::check_version;
@@ -13,11 +14,8 @@ impl State {
         let token = &stored.token;
         let old = self.token(token.id).map(|old| old.token.version);
         check_version(|| name(token), token.version, old)?;
-        if old.is_some() {
-            return Err(ApplyError::SetOnce {
-                object: name(token),
-                what: "the spec",
-            });
+        if let Some(old) = self.token(token.id).cloned() {
+            return self.renew_token(&old, stored);
         }
         if self.token_named(&token.spec.name).is_some() {
             return Err(ApplyError::NameTaken {
@@ -34,6 +32,21 @@ impl State {
         let mut new = StoredToken::clone(stored);
         new.token.version = self.meta.index;
         self.index_token(new.token.id, Some(Arc::new(new)));
+        Ok(())
+    }
+
+    /// Keeps its rights, and a suspension.
+    fn renew_token(&mut self, old: &StoredToken, new: &StoredToken) -> Result<(), ApplyError> {
+        let mut renewed = old.clone();
+        renewed.token.expires = new.token.expires;
+        if renewed != *new || !self.has(Feature::TokenUpdates) {
+            return Err(ApplyError::SetOnce {
+                object: name(&new.token),
+                what: "the spec",
+            });
+        }
+        renewed.token.version = self.meta.index;
+        self.tokens.insert(renewed.token.id, Arc::new(renewed));
         Ok(())
     }
 

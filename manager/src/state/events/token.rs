@@ -21,6 +21,7 @@ pub(super) fn notes(old: Option<&StoredToken>, new: Option<&StoredToken>) -> Vec
     match (old, new) {
         (None, Some(new)) => vec![note(Action::Create, new)],
         (Some(old), None) => vec![note(Action::Remove, old)],
-        _ => Vec::new(),
+        (Some(_), Some(new)) => vec![note(Action::Update, new)],
+        (None, None) => Vec::new(),
     }
 }

@@ -21,9 +21,9 @@ pub(crate) enum ContainerCommand {
     Ls(ContainerLsArgs),
     /// Display detailed information on containers.
     Inspect(InspectArgs),
-    /// Show the logs of containers.
+    /// Show the logs of containers or services.
     Logs(LogsArgs),
-    /// Run a command in a container.
+    /// Run a command in a container, or in a task of a service.
     Exec(ExecArgs),
     /// Stream the resource usage of containers.
     Stats(StatsArgs),

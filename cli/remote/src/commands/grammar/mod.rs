@@ -140,7 +140,7 @@ pub(crate) enum RootCommand {
     Machine(MachineCommand),
     /// Manage scheduled jobs.
     ///
-    /// Create one with: skep service create --mode replicated-job --schedule "0 3 * * *" IMAGE
+    /// Create one with: skep service create --schedule "0 3 * * *" IMAGE
     #[command(subcommand)]
     Job(super::job::args::JobCommand),
     /// Manage HTTP routes and their certificates.

@@ -4,6 +4,7 @@ use std::process::ExitCode;
 
 use skep_client::rpc;
 use skep_proto::ids::ServiceId;
+use skep_proto::option::SCHEDULE;
 use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::spec::{ContainerSpec, NetworkUse, ServiceSpec, TaskSpec};
 use skep_proto::wire;
@@ -68,7 +69,9 @@ pub(super) fn build_spec(
     spec.labels = labels(&args.label)?.into();
     args.options.labels.apply(&mut spec.labels);
     spec.ports = args.publish.concat();
-    spec.mode = args.placement.mode()?;
+    spec.mode = args
+        .placement
+        .mode(spec.labels.contains_key(SCHEDULE.label))?;
     SharedOptions::of_create(&args).apply(&mut spec)?;
     let task = &mut spec.task;
     task.container.args = args.args().to_vec();

@@ -22,6 +22,8 @@ mod stats;
 mod update;
 mod values;
 
+pub(super) use update::restart;
+
 use std::cell::RefCell;
 use std::process::ExitCode;
 

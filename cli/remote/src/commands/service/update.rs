@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow, bail};
+use clap::{Args, FromArgMatches};
 use skep_client::rpc;
 use skep_deploy::query;
 use skep_deploy::rollout::{RolloutResult, held, result_of_error};
@@ -54,6 +55,22 @@ pub(crate) async fn rollback(client: &Client, args: RollbackArgs) -> anyhow::Res
     let (service, wait) = (args.service.clone(), args.wait);
     let done = back(client, args).await;
     done.or_else(|error| watch::report(&service, &result_of_error(&error), wait))
+}
+
+/// Replaces the tasks of services as `service update --force` does, one service after another, until one fails.
+pub(in crate::commands) async fn restart(
+    client: &Client,
+    services: &[String],
+) -> anyhow::Result<ExitCode> {
+    for service in services {
+        let grammar = UpdateArgs::augment_args(clap::Command::new("restart"));
+        let matches = grammar.try_get_matches_from(["restart", "--force", "--", service])?;
+        let code = Box::pin(run(client, UpdateArgs::from_arg_matches(&matches)?)).await?;
+        if code != ExitCode::SUCCESS {
+            return Ok(code);
+        }
+    }
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {

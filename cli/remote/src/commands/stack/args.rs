@@ -37,6 +37,12 @@ pub(crate) enum StackCommand {
     /// Show the logs of all services of stacks.
     #[command(mut_arg("objects", |stacks| stacks.value_name("STACK").help("Names of stacks")))]
     Logs(LogsArgs),
+    /// Replace the tasks of a stack's services, one service after another; runs no job.
+    Restart {
+        /// Name of the stack.
+        #[arg(value_name = "STACK")]
+        stack: String,
+    },
     /// Remove stacks, with their services, networks, secrets and configs.
     #[command(aliases = ["remove", "down"])]
     Rm(RmArgs),
@@ -124,7 +130,7 @@ pub(crate) struct DeployArgs {
     pub files: FileArgs,
     /// Build the images of all services that have a build section, or with false of none [default: those that a deploy has
     /// built before].
-    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", conflicts_with = "images_from")]
     pub build: Option<bool>,
     /// Remove services that are no longer in the files, once the release has succeeded.
     #[arg(long)]
@@ -182,6 +188,9 @@ pub(crate) struct OriginArgs {
     /// When to resolve image tags to digests.
     #[arg(long, value_enum, value_name = "WHEN", default_value = "always")]
     pub resolve_image: ResolveArg,
+    /// Use exactly the images that the services of this stack run, without a build or a registry.
+    #[arg(long, value_name = "STACK")]
+    pub images_from: Option<String>,
     /// Send the registry logins to the nodes that run the services.
     #[arg(long)]
     pub with_registry_auth: bool,
@@ -225,4 +234,7 @@ pub(crate) struct RmArgs {
     /// Do not wait until the last tasks have stopped; networks that are still in use remain.
     #[arg(long, short)]
     pub detach: bool,
+    /// Also delete their volumes on all nodes, except external ones; lists them first, and asks in a terminal.
+    #[arg(long, conflicts_with = "detach")]
+    pub volumes: bool,
 }

@@ -15,7 +15,9 @@ use skep_proto::spec::ServiceSpec;
 
 use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
 use super::display::DeployProgress;
-use super::{build, cancel, files, hints, rebuild};
+use super::rebuild::Loaded;
+use super::volumes::StackVolumes;
+use super::{build, cancel, files, hints, promotion, rebuild};
 use crate::commands::client::{Client, is_unreachable};
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -59,11 +61,14 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         detach: args.detach,
         deadline: deadline::after(args.timeout),
     };
-    let release = release_options(&args);
 
     let progress = DeployProgress::new(args.quiet, args.output);
     // An invalid stack is rejected without a cluster.
-    let (project, builds) = match before_changes(options, rebuild::load(to, &args)).await {
+    let Loaded {
+        project,
+        builds,
+        sections,
+    } = match before_changes(options, rebuild::load(to, &args)).await {
         Ok(loaded) => loaded,
         Err(error) => {
             return report(
@@ -79,9 +84,17 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
 
     let mut unbuilt = Vec::new();
     let work = async {
-        let wanted = desired(stack, project.clone(), &args.backups)?;
+        let mut wanted = desired(stack, project.clone(), &args.backups)?;
         let client = before_changes(options, connect(to)).await?;
-        unbuilt = hints::unbuilt_images(&project, &wanted);
+        let mut reasons = Vec::new();
+        if let Some(source) = &args.origin.images_from {
+            let taken = promotion::take_images(&client, source, &sections, &mut wanted);
+            reasons.push(before_changes(options, taken).await?);
+        } else {
+            unbuilt = hints::unbuilt_images(&project, &wanted);
+        }
+        reasons.extend(args.reason.clone());
+        let release = release_options(&args, reasons.join(": "));
 
         let session = Session {
             client: &client,
@@ -167,13 +180,12 @@ async fn build_and_release(
     Ok(end)
 }
 
-fn release_options(args: &DeployArgs) -> ReleaseOptions {
+fn release_options(args: &DeployArgs, reason: String) -> ReleaseOptions {
     let from_ci = || {
         COMMIT_VARIABLES
             .iter()
             .find_map(|name| std::env::var(name).ok())
     };
-    let reason = args.reason.clone().unwrap_or_default();
     let commit = args.commit.clone().or_else(from_ci).unwrap_or_default();
     ReleaseOptions::new(args.atomic.unwrap_or(true), reason, commit)
 }
@@ -247,7 +259,12 @@ async fn show_plan(
     let differing = async {
         let mut wanted = desired(stack, preview.project, &args.backups)?;
         let client = connect(to).await?;
-        let built = built_services(&client, stack, &preview.built, mode).await?;
+        let mut built = Vec::new();
+        if let Some(source) = &args.origin.images_from {
+            promotion::take_images(&client, source, &preview.built, &mut wanted).await?;
+        } else {
+            built = built_services(&client, stack, &preview.built, mode).await?;
+        }
         build::assume(&built, &mut wanted);
         let session = Session {
             client: &client,
@@ -320,12 +337,17 @@ pub(crate) async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<Exit
     };
     for_each(&args.stacks, |stack| async move {
         route::warn_of_stack_removal(client, &stack, &[]).await;
-        apply::remove(session, &stack, args.detach).await
+        if !args.volumes {
+            return apply::remove(session, &stack, args.detach).await;
+        }
+        let volumes = StackVolumes::confirm(client, &stack).await?;
+        apply::remove(session, &stack, false).await?;
+        volumes.delete(client).await
     })
     .await
 }
 
-fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
+fn image_options(args: &OriginArgs) -> ImageOptions<'_> {
     ImageOptions {
         resolve: match args.resolve_image {
             ResolveArg::Always => ResolveImage::Always,
@@ -337,6 +359,7 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'static> {
             false => None,
         },
         unbuilt: &[],
+        source: args.images_from.as_deref(),
     }
 }
 

@@ -11,12 +11,25 @@ use super::files;
 use crate::commands::client::Client;
 use crate::endpoint::TargetOptions;
 
+/// The project of a deploy.
+pub(super) struct Loaded {
+    pub project: Project,
+    pub builds: Vec<ServiceBuild>,
+    /// With `--images-from`: the services that have a `build` section, and whether each also names an image.
+    pub sections: BTreeMap<String, bool>,
+}
+
 /// Loads the project of a deploy with the builds that it needs, and prints its warnings.
-pub(super) async fn load(
-    to: &TargetOptions,
-    args: &DeployArgs,
-) -> anyhow::Result<(Project, Vec<ServiceBuild>)> {
+pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Result<Loaded> {
     let stack = args.stack.as_deref();
+    if args.origin.images_from.is_some() {
+        let preview = files::preview(&args.files, stack)?;
+        return Ok(Loaded {
+            project: preview.project,
+            builds: Vec::new(),
+            sections: preview.built,
+        });
+    }
     let mut loaded = files::read_for(&args.files, stack, args.build == Some(true));
 
     // A service that has only a build section is an error so far.
@@ -39,7 +52,11 @@ pub(super) async fn load(
 
     let (project, builds) = loaded?;
     files::warn(&project.warnings);
-    Ok((project, builds))
+    Ok(Loaded {
+        project,
+        builds,
+        sections: BTreeMap::new(),
+    })
 }
 
 /// Returns the keys of the services to build without `--build`. `sections` are the services with a `build` section, each with

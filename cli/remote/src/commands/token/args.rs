@@ -18,10 +18,30 @@ pub(crate) enum TokenCommand {
     Ls(ListArgs),
     /// Display detailed information on access tokens; the secret is never shown.
     Inspect(InspectArgs),
+    /// Renew an access token, or change what a stack token may use; its secret stays.
+    Update(UpdateArgs),
     /// Revoke access tokens; this also ends commands that are running.
     Rm(RemoveArgs),
     /// Let access tokens work again that a recovery of the cluster has suspended.
     Readmit(ReadmitArgs),
+}
+
+/// Arguments of `skep token update`.
+#[derive(Args, Debug)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true))]
+pub(crate) struct UpdateArgs {
+    /// Name or ID of the token.
+    #[arg(value_name = "TOKEN")]
+    pub token: String,
+    /// Lifetime from now on, such as 90d or never.
+    #[arg(long, value_name = "DURATION", value_parser = lifetime, group = "change")]
+    pub expires: Option<TokenLifetime>,
+    /// Let a stack token use something outside its stack, as for token create; repeatable.
+    #[arg(long, value_name = "KIND=PATTERN", group = "change")]
+    pub allow: Vec<String>,
+    /// Remove an entry of --allow. The stack keeps what it has deployed with it; repeatable.
+    #[arg(long, value_name = "KIND=PATTERN", group = "change")]
+    pub allow_rm: Vec<String>,
 }
 
 /// Arguments of `skep token readmit`.
@@ -74,7 +94,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "STACK", conflicts_with_all = ["role", "service", "image", "replicas", "before_update", "failure_logs"])]
     pub stack: Vec<String>,
     /// With --stack: something outside the stack that it may use, such as host=*.example.com; repeatable. KIND is host, port,
-    /// network, alias, volume, bind, secret, config, image, build, service, label or setting. A refusal names the entry to add.
+    /// network, alias, volume, bind, secret, config, image, build, releases, service, label or setting. A refusal names the entries to add.
     #[arg(long, value_name = "KIND=PATTERN", requires = "stack")]
     pub allow: Vec<String>,
 }
@@ -97,6 +117,15 @@ pub(crate) enum TokenLifetime {
     For(Duration),
     /// Never expires.
     Always,
+}
+
+impl TokenLifetime {
+    pub(super) fn duration(self) -> Option<Duration> {
+        match self {
+            Self::For(lasts) => Some(lasts),
+            Self::Always => None,
+        }
+    }
 }
 
 impl Default for TokenLifetime {

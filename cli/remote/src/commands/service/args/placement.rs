@@ -23,9 +23,9 @@ pub(crate) enum ModeArg {
 /// The mode and placement options of a service.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct PlacementArgs {
-    /// Service mode.
-    #[arg(long, value_enum, default_value = "replicated")]
-    pub mode: ModeArg,
+    /// Service mode [default: replicated; with --schedule, replicated-job].
+    #[arg(long, value_enum)]
+    pub mode: Option<ModeArg>,
     /// Number of tasks; for a job, the number that must succeed [default: 1].
     #[arg(long, value_name = "NUMBER")]
     pub replicas: Option<u32>,
@@ -48,19 +48,25 @@ impl PlacementArgs {
     ///
     /// # Errors
     /// Fails if an option conflicts with the mode.
-    pub(crate) fn mode(&self) -> anyhow::Result<Mode> {
-        let global = matches!(self.mode, ModeArg::Global | ModeArg::GlobalJob);
+    pub(crate) fn mode(&self, is_scheduled: bool) -> anyhow::Result<Mode> {
+        let usual = if is_scheduled {
+            ModeArg::ReplicatedJob
+        } else {
+            ModeArg::Replicated
+        };
+        let mode = self.mode.unwrap_or(usual);
+        let global = matches!(mode, ModeArg::Global | ModeArg::GlobalJob);
         if global && self.replicas.is_some() {
             anyhow::bail!(
                 "--replicas: a global service has one task on each node; use it with --mode replicated or \
                  replicated-job"
             );
         }
-        if self.max_concurrent.is_some() && self.mode != ModeArg::ReplicatedJob {
+        if self.max_concurrent.is_some() && mode != ModeArg::ReplicatedJob {
             anyhow::bail!("--max-concurrent: requires --mode replicated-job");
         }
         let replicas = self.replicas.unwrap_or(1);
-        Ok(match self.mode {
+        Ok(match mode {
             ModeArg::Replicated => Mode::Replicated { replicas },
             ModeArg::Global => Mode::Global,
             ModeArg::GlobalJob => Mode::GlobalJob,
