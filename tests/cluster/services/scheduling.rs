@@ -125,7 +125,7 @@ fn failures_have_exit_codes(cluster: &Cluster) {
         ("job run slow", 12, "longer than 1s"),
         ("job run shop_db", 1, "not a scheduled job"),
         (
-            "service create --schedule @daily skep/hello",
+            "service create --mode replicated --schedule @daily skep/hello",
             1,
             "only a job",
         ),
