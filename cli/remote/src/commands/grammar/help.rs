@@ -1,8 +1,6 @@
-//! The grouped list of commands in `skep --help`, and the short help of the commands with the most flags.
+//! The grouped list of commands in `skep --help`.
 
-use std::ffi::OsString;
-
-use clap::{Arg, Command};
+use clap::Command;
 
 use crate::output::fit::wrapped;
 
@@ -25,18 +23,6 @@ const GROUPS: [(&str, &str); 6] = [
 const CONTAINER_HEADING: &str = "Short for container COMMAND";
 const WIDTH: usize = 80;
 const INDENT: &str = "              ";
-
-/// The flags in `-h`.
-const BRIEF_FLAGS: [(&str, &str); 2] = [
-    (
-        "create",
-        "name replicas mode publish route network env secret mount constraint detach",
-    ),
-    (
-        "update",
-        "image replicas env-add env-rm publish-add publish-rm secret-add secret-rm limit-memory force rollback detach",
-    ),
-];
 
 /// Lists the commands of `root` under headings.
 pub(super) fn grouped(root: Command) -> Command {
@@ -88,38 +74,6 @@ fn section<'a>(heading: &str, commands: impl Iterator<Item = &'a Command>) -> St
     text + "\n"
 }
 
-/// Hides all but the most used flags if `words`, which follow the global flags, ask for `-h` of such a command.
-pub(super) fn brief(root: Command, words: &[OsString]) -> Command {
-    let [group, verb, rest @ ..] = words else {
-        return root;
-    };
-    let found = BRIEF_FLAGS
-        .iter()
-        .find(|(name, _)| group == "service" && verb == *name);
-    let Some((verb, flags)) = found.filter(|_| rest.iter().any(|word| word == "-h")) else {
-        return root;
-    };
-
-    let hide_rare = |flag: Arg| {
-        let is_rare = flag
-            .get_long()
-            .is_some_and(|long| !flags.split(' ').any(|name| name == long));
-        let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
-        let first_sentence = help.split(". ").next().unwrap_or_default().to_owned();
-        flag.hide(is_rare)
-            .help(first_sentence)
-            .help_heading(None::<&str>)
-    };
-    root.mut_subcommand("service", |service| {
-        service.mut_subcommand(verb, |command| {
-            let example = command.get_after_help().map(|text| format!("{text}\n\n"));
-            let example = example.unwrap_or_default();
-            let more = format!("{example}For all flags, run: skep service {verb} --help");
-            command.mut_args(hide_rare).after_help(more)
-        })
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -148,23 +102,6 @@ mod tests {
                 .filter(|word| *word == name)
                 .count();
             assert_eq!(described + named, 1, "{name}:\n{help}");
-        }
-    }
-
-    #[test]
-    fn the_short_help_of_a_service_fits_two_screens() {
-        for (verb, flags) in BRIEF_FLAGS {
-            let help = |flag: &str| {
-                let words = ["skep", "service", verb, flag].map(OsString::from);
-                let root = brief(command().term_width(WIDTH), &words[1..]);
-                root.try_get_matches_from(words).unwrap_err().to_string()
-            };
-            let short = help("-h");
-            assert!(short.lines().count() <= 48, "{short}");
-            for flag in flags.split(' ') {
-                assert!(short.contains(&format!("--{flag}")), "{flag}:\n{short}");
-            }
-            assert!(help("--help").contains("--stop-signal") && !short.contains("--stop-signal"));
         }
     }
 }

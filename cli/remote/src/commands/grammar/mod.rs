@@ -1,5 +1,6 @@
 //! The command-line grammar, with Docker's names. Only parses; makes no decisions.
 
+mod brief;
 mod details;
 mod help;
 pub(crate) mod shell;
@@ -300,7 +301,7 @@ fn parse(words: &[OsString]) -> Result<CommandLine, clap::Error> {
         Some(matches) => matches,
         None => {
             let named = command_index(words).and_then(|index| words.get(index..));
-            let mut root = help::brief(command(), named.unwrap_or_default());
+            let mut root = brief::apply(command(), named.unwrap_or_default());
             if words.iter().any(|word| word == "--help" || word == "help") {
                 root = details::add_all(root);
             }
