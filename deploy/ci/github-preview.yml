@@ -43,4 +43,4 @@ jobs:
         if: github.event.action == 'closed'
         env:
           SKEP_TOKEN: ${{ secrets.SKEP_PREVIEW_TOKEN }}
-        run: skep stack rm "$STACK"
+        run: skep stack rm --volumes "$STACK"

@@ -68,4 +68,4 @@ remove-preview:
     STACK: pr-$CI_MERGE_REQUEST_IID
     GIT_STRATEGY: none
   script:
-    - skep stack rm "$STACK"
+    - skep stack rm --volumes "$STACK"
