@@ -173,7 +173,7 @@ impl Control {
             let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
             let users = nodes.flat_map(|node| standby::users(&state, node, volumes));
             let services = users.filter(|(_, service)| !service.spec.mode.is_job());
-            let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.clone()));
+            let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.to_string()));
             wire::PromoteStandbyResponse {
                 services: Vec::from_iter(services),
                 node: state.host(node),
