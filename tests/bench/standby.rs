@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_mins(20);
 
 const SERVER: &str = "export PGDATA=/rows/db
 test -d $PGDATA || { initdb --auth=trust --no-locale --no-sync; echo 'host all all all trust' >>$PGDATA/pg_hba.conf; }
-exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp -c jit=off -c timezone=UTC -c log_timezone=UTC";
+exec postgres -c listen_addresses='*' -c unix_socket_directories=/tmp -c jit=off";
 const CLIENT: &str = "trap exit TERM; while :; do pgbench -h db -n -c 4 -T 86400 >/dev/null 2>&1 & wait $!; sleep 0.05; done";
 
 struct Bench {
@@ -342,7 +342,7 @@ impl Bench {
         );
         let served = Duration::from_secs_f64(self.number(&query)?);
 
-        let log = self.skep("service logs --raw --timestamps db")?;
+        let log = self.skep("task logs --raw --timestamps db.1")?;
         let time = |text: &str| {
             let line = log.lines().rfind(|line| line.contains(text));
             let time = line.and_then(|line| line.split_whitespace().next());

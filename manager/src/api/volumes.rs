@@ -168,6 +168,8 @@ impl Control {
         let now = self.store.now();
         let response = |node: NodeId, copy: Option<&Standby>| {
             let gap = copy.and_then(|copy| standby::gap(&state, copy, now, wall_time()));
+            // A removed node has no name, and no time of its loss.
+            let source = copy.and_then(|copy| state.node(copy.source));
             let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
             // The users are bound to the source until the promotion is committed.
             let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
@@ -178,7 +180,7 @@ impl Control {
                 services: Vec::from_iter(services),
                 node: state.host(node),
                 node_id: node.to_bytes(),
-                source: copy.map(|copy| state.host(copy.source)).unwrap_or_default(),
+                source: source.map(|node| state.host(node.id)).unwrap_or_default(),
                 volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
                 captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
                 gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),

@@ -67,9 +67,15 @@ pub(in crate::volumes) fn receive_tree(
     let mut entries = entries.map(|message| message.entry);
     let mut all = || {
         Writer::apply(root, &mut entries)?;
-        // An early sync also shortens the one for which the tasks are stopped.
-        rustix::fs::syncfs(File::open(root)?)?;
-        verify(root, &mut entries, hashes, cancelled)
+        // The disk writes while the digest is computed. An early sync also shortens the one for which the tasks are stopped.
+        let directory = File::open(root)?;
+        std::thread::scope(|scope| {
+            let sync = || rustix::fs::syncfs(&directory);
+            let synced = std::thread::Builder::new().spawn_scoped(scope, sync)?;
+            let verified = verify(root, &mut entries, hashes, cancelled);
+            synced.join().map_err(|_| interrupted())??;
+            verified
+        })
     };
     all().doing("receive", root)
 }

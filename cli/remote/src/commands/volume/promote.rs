@@ -29,12 +29,15 @@ pub(super) async fn run(client: &Client, name: String, detach: bool) -> anyhow::
     let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
     let node = &response.node;
     if let Some(captured) = response.captured_ms {
+        let gap = duration_text(Duration::from_secs(response.gap_ms.div_ceil(1000)));
+        let loss = match response.source.as_str() {
+            "" => String::new(),
+            source => format!(", which is {gap} before {source} was lost"),
+        };
         output::notice(&format!(
-            "The standby copy of {} on {node} has all writes before {}, which is {} before {} was lost.",
+            "The standby copy of {} on {node} has all writes before {}{loss}.",
             response.volumes.join(", "),
             time(WallTime::from_unix_millis(captured)),
-            duration_text(Duration::from_secs(response.gap_ms.div_ceil(1000))),
-            response.source
         ));
     }
 
