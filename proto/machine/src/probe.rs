@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_stream::wrappers::IntervalStream;
 
-pub use site::Visitor;
+pub use site::{Visitor, resolver_builder};
 
 /// Maximum requests per second to one target.
 pub const MAX_RATE: u32 = 200;

@@ -7,9 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use anyhow::ensure;
 use futures_util::Stream;
-use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{LookupIpStrategy, NameServerConfig, ResolverConfig};
+use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use hickory_resolver::{ResolverBuilder, TokioResolver};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -19,21 +20,23 @@ use tokio_rustls::TlsConnector;
 
 use super::{ProbeEndpoint, ProbeError, ProbeTiming, exchange, repeat};
 
-/// Returns a resolver that asks `server`, or else those of this machine.
-fn resolver(server: Option<SocketAddr>) -> anyhow::Result<TokioResolver> {
-    let mut builder = match server {
-        None => TokioResolver::builder_tokio()?,
-        Some(address) => {
-            let mut server = NameServerConfig::udp_and_tcp(address.ip());
-            for connection in &mut server.connections {
-                connection.port = address.port();
-            }
-            let config = ResolverConfig::from_name_servers(vec![server]);
-            TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-        }
+/// Starts to set up a resolver that asks `server`, or else those of this machine.
+///
+/// # Errors
+/// Fails if this machine has no resolver.
+pub fn resolver_builder(
+    server: Option<SocketAddr>,
+) -> Result<ResolverBuilder<TokioRuntimeProvider>, NetError> {
+    let Some(address) = server else {
+        return TokioResolver::builder_tokio();
     };
-    builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
-    Ok(builder.build()?)
+    let mut server = NameServerConfig::udp_and_tcp(address.ip());
+    for connection in &mut server.connections {
+        connection.port = address.port();
+    }
+    let config = ResolverConfig::from_name_servers(vec![server]);
+    let provider = TokioRuntimeProvider::default();
+    Ok(TokioResolver::builder_with_config(config, provider))
 }
 
 /// A visitor of one site.
@@ -63,8 +66,11 @@ impl Visitor {
                 .with_no_client_auth();
             tls = Some(TlsConnector::from(Arc::new(config)));
         }
+
+        let mut resolver = resolver_builder(server)?;
+        resolver.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
         Ok(Self {
-            resolver: resolver(server)?,
+            resolver: resolver.build()?,
             tls,
             requests: AtomicUsize::new(0),
         })
