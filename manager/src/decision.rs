@@ -25,8 +25,8 @@ use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, Unresp
 use crate::state::{Change, Entry, LogEntry, Operation, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
-    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, RecordTarget,
-    StandbyOutput, StandbyStep, VolumeRequest,
+    Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, RecordReport,
+    RecordTarget, StandbyOutput, StandbyStep, Ttls, VolumeRequest,
 };
 pub(crate) use calls::{Calls, Progress};
 

@@ -20,8 +20,8 @@ use skep_proto::ids::{NodeId, TaskId};
 pub use crate::api::volumes::list::own_copies;
 pub use crate::decision::{
     BackupCall, BackupOutput, Call, CallError, CallId, CopyReports, ErrorKind, MoveStep,
-    Observations, OrderError, Output, Proposal, RecordTarget, Source, StandbyOutput, StandbyStep,
-    VolumeRequest,
+    Observations, OrderError, Output, Proposal, RecordReport, RecordTarget, Source, StandbyOutput,
+    StandbyStep, VolumeRequest,
 };
 pub use crate::leader::decide::{Actions, Decider};
 use crate::leader::{LiveState, Session};

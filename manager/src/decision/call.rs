@@ -136,6 +136,27 @@ pub struct RecordTarget {
     pub withdrawn: BTreeSet<IpAddr>,
 }
 
+impl RecordTarget {
+    /// Whether `address` is a node's or a floating one.
+    pub(crate) fn concerns(&self, address: IpAddr) -> bool {
+        self.addresses.contains(&address) || self.withdrawn.contains(&address)
+    }
+}
+
+/// The longest TTL of each of the cluster's addresses in some records.
+pub type Ttls = BTreeMap<IpAddr, Duration>;
+
+/// What a comparison of the address records has found in the end.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct RecordReport {
+    /// The names whose records are as they should be.
+    pub owners: BTreeMap<String, RecordOwner>,
+    /// What the name servers have for those that are the cluster's.
+    pub ttls: Ttls,
+    /// The first error of the other names.
+    pub error: Option<String>,
+}
+
 /// A request to a node about its volumes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum VolumeRequest {
@@ -218,8 +239,10 @@ pub enum Output {
     Certificate(Result<Issued, OrderError>),
     /// The hosts whose certificates the CA wants renewed now, each with the expiry of that certificate.
     Renewals(Vec<(String, WallTime)>),
-    /// The names whose records are as they should be, and the first error of the others.
-    Records(BTreeMap<String, RecordOwner>, Option<String>),
+    /// The end of a comparison of the address records.
+    Records(RecordReport),
+    /// No record was changed, because these names have TTLs that must be stored first: a change would erase them.
+    UnknownTtls(BTreeSet<String>, Ttls),
     /// The CPU use of tasks since the last sample, in billionths of a core.
     CpuUsage(BTreeMap<TaskId, u64>),
     /// The moves of a rebalance.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::file::Content;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -10,7 +11,7 @@ use super::stored::route_record::Kind;
 use super::{RecordError, stored, unknown_kind};
 use crate::state::routes::Settings;
 use crate::state::routes::bindings::{Binding, Bindings, BoundService, Scope};
-use crate::state::routes::dns::Withdrawal;
+use crate::state::routes::dns::{Caching, Withdrawal};
 use crate::state::{Certificate, Expiry, Issued, Published, RecordOwner, RouteOperation};
 
 pub(super) fn write(record: &RouteOperation) -> stored::RouteRecord {
@@ -193,6 +194,13 @@ fn write_published(published: &Published) -> stored::PublishedAddresses {
         };
         (name.clone(), owner.into())
     });
+    let caching = published.caching.iter().map(|(address, caching)| {
+        let caching = stored::AddressCaching {
+            ttl_seconds: caching.ttl.as_secs(),
+            expires: caching.expires.millis(),
+        };
+        (address.to_string(), caching)
+    });
     stored::PublishedAddresses {
         addresses: addresses
             .map(|(address, node)| (address.to_string(), node.to_string()))
@@ -206,6 +214,7 @@ fn write_published(published: &Published) -> stored::PublishedAddresses {
             ends: withdrawal.ends.millis(),
         }),
         names: names.collect(),
+        caching: caching.collect(),
     }
 }
 
@@ -231,6 +240,13 @@ fn read_published(version: u64, from: stored::PublishedAddresses) -> Option<Rout
             stored::RecordOwner::Other => RecordOwner::Other,
         };
         published.names.insert(name, owner);
+    }
+    for (address, caching) in from.caching {
+        let caching = Caching {
+            ttl: Duration::from_secs(caching.ttl_seconds),
+            expires: ClusterTime::from_millis(caching.expires),
+        };
+        published.caching.insert(address.parse().ok()?, caching);
     }
     if let Some(withdrawal) = from.withdrawal {
         published.withdrawal = Some(Withdrawal {

@@ -17,7 +17,7 @@ use skep_proto::time::ClusterTime;
 
 use super::runs_proxy;
 use crate::decision::{
-    Call, CallError, Decisions, ErrorKind, Observations, Output, RecordTarget,
+    Call, CallError, Decisions, ErrorKind, Observations, Output, RecordReport, RecordTarget, Ttls,
     entry_with_operations,
 };
 use crate::plan::routes::dns::public_addresses;
@@ -135,6 +135,53 @@ fn gets_visitors(published: &Published, node: NodeId) -> bool {
     published.holder == Some(node) || published.addresses.values().any(|id| *id == node)
 }
 
+/// Notes that name servers may have addresses with these TTLs.
+fn raise_ttls(published: &mut Published, ttls: &Ttls) {
+    for (address, ttl) in ttls {
+        let caching = published.caching.entry(*address).or_default();
+        caching.ttl = caching.ttl.max(*ttl);
+    }
+}
+
+/// Notes that no name server has more than `ttls` any more, so the longer TTLs run out from now on.
+fn lower_ttls(published: &mut Published, ttls: &Ttls, now: ClusterTime) {
+    for (address, caching) in &mut published.caching {
+        let ttl = ttls.get(address).copied().unwrap_or_default();
+        if ttl < caching.ttl {
+            caching.expires = caching.expires.max(now.after(caching.ttl));
+            caching.ttl = ttl;
+        }
+    }
+    published
+        .caching
+        .retain(|_, caching| !caching.ttl.is_zero() || caching.expires > now);
+}
+
+/// Returns the TTLs with which the records are written.
+fn written_ttls(state: &State, published: &Published) -> Ttls {
+    let dns = &state.route_settings().dns;
+    let addresses = published.addresses.keys().chain(&published.floating);
+    let addresses = addresses.filter(|_| dns.keeps_records);
+    addresses.map(|address| (*address, dns.ttl())).collect()
+}
+
+/// Returns when no resolver has the addresses of a withdrawn node any more, or `None` while a name server may.
+fn cached_until(published: &Published, node: &Node) -> Option<ClusterTime> {
+    let mut until = ClusterTime::ZERO;
+    for address in public_addresses(node) {
+        // Several nodes may be behind one address.
+        let stays =
+            published.addresses.contains_key(&address) || published.floating.contains(&address);
+        if let Some(caching) = published.caching.get(&address).filter(|_| !stays) {
+            if !caching.ttl.is_zero() {
+                return None;
+            }
+            until = until.max(caching.expires);
+        }
+    }
+    Some(until)
+}
+
 impl Memory {
     /// `hosts` are the routed names and the wildcards.
     pub(super) fn decide(
@@ -180,6 +227,8 @@ impl Memory {
         } else {
             next.addresses.clear();
         }
+        let ttls = written_ttls(state, &next);
+        raise_ttls(&mut next, &ttls);
         if next.holder != old.holder {
             next.generation = state.applied();
         }
@@ -193,8 +242,8 @@ impl Memory {
         if next == **old {
             self.plan_records(state, observed, hosts, decisions);
             self.follow_hook(state, observed, &mut next, decisions);
-            self.follow_records(observed, &mut next, decisions);
-            next.withdrawal = self.withdrawal(state, observed, decisions);
+            self.follow_records(state, observed, &mut next, decisions);
+            next.withdrawal = self.withdrawal(state, &next, observed, decisions);
         }
         if next != **old {
             decisions.propose("visitors", entry_with_operations(vec![next.into()]));
@@ -305,8 +354,10 @@ impl Memory {
         }
     }
 
+    /// The output of a call is handled again in each scan, until what follows from it is committed.
     fn follow_records(
         &mut self,
+        state: &State,
         observed: &Observations,
         next: &mut Published,
         decisions: &mut Decisions,
@@ -314,28 +365,57 @@ impl Memory {
         let Some((call @ Call::SyncRecords(..), succeeded)) = &mut self.records else {
             return;
         };
-        let Some((Call::SyncRecords(_, target), Output::Records(owners, error))) =
-            observed.calls.returned(&call.id())
+        let Some((Call::SyncRecords(_, target), output)) = observed.calls.returned(&call.id())
         else {
             return;
         };
-        let before = next.names.clone();
+        let before = next.clone();
+        if let Output::UnknownTtls(names, ttls) = output {
+            let names = names.iter().cloned();
+            next.names
+                .extend(names.map(|name| (name, RecordOwner::Cluster)));
+            raise_ttls(next, ttls);
+            if *next == before {
+                self.targets += 1;
+                self.records = Some((Call::SyncRecords(self.targets, target.clone()), None));
+            }
+            return;
+        }
+        let Output::Records(RecordReport {
+            owners,
+            ttls,
+            error,
+        }) = output
+        else {
+            return;
+        };
+
         // A name that has failed keeps what is known of it.
         next.names.retain(|name, _| {
             target.names.contains(name) || error.is_some() && target.released.contains(name)
         });
         next.names.extend(owners.clone());
-        if next.names != before {
-            return;
-        }
+        raise_ttls(next, ttls);
 
         // A name that never was the cluster's holds up no reboot.
         let is_late = |(name, owner): (&String, &RecordOwner)| {
             *owner == RecordOwner::Cluster && !owners.contains_key(name)
         };
-        if !next.names.iter().any(is_late) {
+        let is_complete = !next.names.iter().any(is_late);
+        if is_complete {
+            // A secondary may lack a new address yet, and Cloudflare's proxy hides all.
+            let mut remaining = written_ttls(state, next);
+            for (address, ttl) in ttls {
+                let longest = remaining.entry(*address).or_default();
+                *longest = (*longest).max(*ttl);
+            }
+            lower_ttls(next, &remaining, observed.now);
             succeeded.get_or_insert(observed.now);
         }
+        if *next != before {
+            return;
+        }
+
         if let Some(error) = error {
             decisions.reject(call.id(), CallError::new(ErrorKind::Other, error));
         } else {
@@ -377,32 +457,39 @@ impl Memory {
     fn withdrawal(
         &self,
         state: &State,
+        published: &Published,
         observed: &Observations,
         decisions: &mut Decisions,
     ) -> Option<Withdrawal> {
-        let published = state.published();
         let turn = state.departure()?;
+        let is_withdrawn = !gets_visitors(published, turn.node);
+        // A name may be handed over during the turn.
+        let mut earliest = ClusterTime::ZERO;
+        if is_withdrawn && self.records.is_some() {
+            earliest = cached_until(published, state.node(turn.node)?)?.after(LAST_REQUESTS);
+        }
         if let Some(known) = published.withdrawal.filter(|known| known.is_for(turn)) {
-            return Some(known);
+            let ends = known.ends.max(earliest);
+            return Some(Withdrawal { ends, ..known });
         }
 
-        let mut ends = observed.now;
-        if gets_visitors(published, turn.node) {
-            // No other node can take them, unless its report has yet to come.
-            let informed_at = observed.liveness.leading_since.after(MAX_SILENCE);
-            if informed_at > observed.now {
-                decisions.wake(informed_at);
-                return None;
-            }
-        } else {
+        let mut ends = observed.now.max(earliest);
+        if is_withdrawn {
             if let Some((_, moved)) = self.hook {
-                ends = moved?.after(LAST_REQUESTS);
+                ends = ends.max(moved?.after(LAST_REQUESTS));
             }
             if let Some((_, changed)) = self.records
                 && published.floating.is_empty()
             {
                 let ttl = state.route_settings().dns.ttl();
                 ends = ends.max(changed?.after(ttl + LAST_REQUESTS));
+            }
+        } else {
+            // No other node can take them, unless its report has yet to come.
+            let informed_at = observed.liveness.leading_since.after(MAX_SILENCE);
+            if informed_at > observed.now {
+                decisions.wake(informed_at);
+                return None;
             }
         }
         Some(Withdrawal {

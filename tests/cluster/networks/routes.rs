@@ -1,7 +1,7 @@
 //! Routes on real daemons. The CA is Debian's pebble, in the lab's machine `outside`.
 
 mod client;
-mod dns;
+pub mod dns;
 
 use std::io::{Read, Write};
 use std::path::Path;

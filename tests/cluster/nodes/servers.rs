@@ -2,6 +2,7 @@
 
 mod ipv6_only;
 mod providers;
+mod records;
 mod tutorial;
 
 use std::collections::BTreeSet;

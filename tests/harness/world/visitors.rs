@@ -1,19 +1,23 @@
 //! The DNS provider and the floating address of the worlds with routes. Both are slow, and often fail.
 //!
 //! 45. The records never lose their last address. Once the faults have ended, they and the floating address lead only to
-//!     nodes that are up.
+//!     nodes that are up, and the TTL of each address is stored.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use skep_manager::state::{RecordOwner, State};
-use skep_manager::testing::{ErrorKind, Output, RecordTarget};
+use skep_manager::testing::{ErrorKind, Output, RecordReport, RecordTarget};
 use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
 
 use super::World;
 use super::calls::{Response, failure};
 use crate::check::Check;
+
+/// The provider ignores `--dns-ttl`.
+const TTL: Duration = Duration::from_secs(300);
 
 /// What visitors find.
 #[derive(Default)]
@@ -52,7 +56,10 @@ impl World {
             return None;
         }
         if self.rng.in_thousand(100) || !self.may_write(number) {
-            return Some(Ok(Output::Records(BTreeMap::new(), Some("refused".into()))));
+            return Some(Ok(Output::Records(RecordReport {
+                error: Some("refused".into()),
+                ..RecordReport::default()
+            })));
         }
         if target.addresses.is_empty() {
             self.note(45, Err("the records lose their last address".into()));
@@ -66,7 +73,12 @@ impl World {
             .names
             .iter()
             .map(|name| (name.clone(), RecordOwner::Cluster));
-        Some(Ok(Output::Records(names.collect(), None)))
+        let ttls = outside.records.iter().map(|address| (*address, TTL));
+        Some(Ok(Output::Records(RecordReport {
+            owners: names.collect(),
+            ttls: ttls.collect(),
+            error: None,
+        })))
     }
 
     pub(super) fn move_address(&mut self, number: u64, holder: NodeId) -> Response {
@@ -89,6 +101,10 @@ impl World {
                 "visitors find {:?} and {:?} instead of {published:?}",
                 outside.records, outside.holder
             ));
+        }
+        let mut records = outside.records.iter();
+        if let Some(address) = records.find(|address| !published.knows_ttl(**address, TTL)) {
+            return Err(format!("the TTL of {address} is not stored"));
         }
         let is_up = |id: &&NodeId| {
             state

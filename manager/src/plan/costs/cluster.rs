@@ -1,7 +1,10 @@
 //! The costs to the cluster as a whole: its quorum, its leases, its images and its transfers of data. Pure.
 
+use std::time::Duration;
+
 use skep_proto::ids::NodeId;
 use skep_proto::task::LEASE;
+use skep_proto::unit::duration_text;
 
 use super::{Effect, Kind, Review, listed};
 use crate::plan::Voters;
@@ -61,13 +64,17 @@ impl Review<'_> {
         };
         let withdrawal = self.state.published().withdrawal;
         let text = match withdrawal.filter(|withdrawal| withdrawal.is_for(turn)) {
-            None => "its visitors are being directed to other nodes",
+            None => "its visitors are being directed to other nodes".to_owned(),
             Some(known) if known.ends > self.facts.conditions.now => {
-                "resolvers may still send visitors to it, until the TTL has passed"
+                let wait = Duration::from_secs(known.ends.since(turn.requested).as_secs());
+                format!(
+                    "resolvers may still send visitors to it, until the TTL of its records ends {} after this request",
+                    duration_text(wait)
+                )
             }
             Some(_) => return,
         };
-        self.add(Kind::Visitors, Effect::Wait, text.to_owned());
+        self.add(Kind::Visitors, Effect::Wait, text);
     }
 
     /// A drain needs no turn, but hands no task over to a node that is about to stop.

@@ -174,7 +174,12 @@ impl<'a> DnsChallenge<'a> {
         let late = self
             .authority
             .await_propagation(vec![text.name.clone()], &expected);
-        late.await.into_values().next().map_or(Ok(()), Err)
+        let Some(late) = late.await else {
+            // The CA's validation shows whether the record has arrived.
+            tokio::time::sleep(expected.blind_wait()).await;
+            return Ok(());
+        };
+        late.into_values().next().map_or(Ok(()), Err)
     }
 }
 

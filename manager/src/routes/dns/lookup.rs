@@ -10,8 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{NameServerConfig, ResolverConfig};
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
+use skep_machine::probe::resolver_builder;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
@@ -21,8 +20,7 @@ use crate::raft_store::wall_time;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// What a provider is given if a firewall keeps this manager from asking any name server.
-const BLIND_WAIT: Duration = Duration::from_secs(60);
+const MAX_BLIND_WAIT: Duration = Duration::from_secs(60);
 /// The names that are asked about, or changed, at once.
 pub(super) const CONCURRENCY: usize = 8;
 
@@ -60,17 +58,7 @@ impl Resolver {
     /// Without a `server`, it is that of this machine.
     pub fn new(server: Option<SocketAddr>) -> Result<Self, DnsError> {
         let failed = |error| DnsError::of("set up a DNS resolver", &error);
-        let mut builder = match server {
-            None => TokioResolver::builder_tokio().map_err(failed)?,
-            Some(address) => {
-                let mut server = NameServerConfig::udp_and_tcp(address.ip());
-                for connection in &mut server.connections {
-                    connection.port = address.port();
-                }
-                let config = ResolverConfig::from_name_servers(vec![server]);
-                TokioResolver::builder_with_config(config, TokioRuntimeProvider::default())
-            }
-        };
+        let mut builder = resolver_builder(server).map_err(failed)?;
         builder.options_mut().cache_size = 0;
         builder.build().map(Self).map_err(failed)
     }
@@ -99,6 +87,19 @@ impl Resolver {
             RData::CNAME(target) if text_of(&record.name) == name => Some(text_of(target)),
             _ => None,
         }))
+    }
+
+    /// Stands in for the name servers where none can be asked. Returns the names that did not get here.
+    pub async fn await_propagation(
+        &self,
+        names: Vec<String>,
+        expected: &Expectation<'_>,
+    ) -> Vec<String> {
+        // A query that comes too early keeps the old response in the resolver's cache.
+        sleep(expected.blind_wait()).await;
+        let deadline = Instant::now() + expected.timeout;
+        let late = await_source(Source::Resolver(self), names.clone(), expected, deadline);
+        late.await.unwrap_or(names)
     }
 
     /// Finds the zone that holds a name.
@@ -222,39 +223,48 @@ pub(super) struct Expectation<'a> {
     pub timeout: Duration,
 }
 
+impl Expectation<'_> {
+    /// What a provider is given if a firewall keeps this manager from asking any name server.
+    pub fn blind_wait(&self) -> Duration {
+        MAX_BLIND_WAIT.min(self.timeout)
+    }
+}
+
 impl Authority {
-    /// Whether some server responds, and none meets the expectation in time.
-    pub async fn lacks_everywhere(&self, name: &str, expected: &Expectation<'_>) -> bool {
+    /// Whether any server meets the expectation in time. `None` if no server responds.
+    pub async fn has_anywhere(&self, name: &str, expected: &Expectation<'_>) -> Option<bool> {
         let deadline = Instant::now() + expected.timeout;
         let mut waits = FuturesUnordered::new();
         for server in &self.servers {
-            waits.push(await_server(
-                server,
+            waits.push(await_source(
+                Source::Server(server),
                 vec![name.to_owned()],
                 expected,
                 deadline,
             ));
         }
-        let mut is_lacking = false;
+        let mut has_responded = false;
         while let Some(late) = waits.next().await {
             match late {
-                Some(late) if late.is_empty() => return false,
-                late => is_lacking |= late.is_some(),
+                Some(late) if late.is_empty() => return Some(true),
+                late => has_responded |= late.is_some(),
             }
         }
-        is_lacking
+        has_responded.then_some(false)
     }
 
-    /// Waits for all servers that respond: resolvers skip the others too. Returns the names that did not get there.
+    /// Waits for all servers that respond: resolvers skip the others too. Returns the names that did not get there,
+    /// or `None` if no server responds.
     pub async fn await_propagation(
         &self,
         names: Vec<String>,
         expected: &Expectation<'_>,
-    ) -> BTreeMap<String, DnsError> {
+    ) -> Option<BTreeMap<String, DnsError>> {
         let deadline = Instant::now() + expected.timeout;
         let mut waits = Vec::new();
         for server in &self.servers {
-            waits.push(await_server(server, names.clone(), expected, deadline));
+            let source = Source::Server(server);
+            waits.push(await_source(source, names.clone(), expected, deadline));
         }
         let results = join_all(waits).await;
         if results.iter().all(Option::is_none) {
@@ -262,7 +272,7 @@ impl Authority {
                 zone = self.zone,
                 "cannot ask any name server on port 53/tcp"
             );
-            sleep(BLIND_WAIT.min(expected.timeout)).await;
+            return None;
         }
 
         let mut late = BTreeMap::new();
@@ -276,13 +286,33 @@ impl Authority {
                 late.insert(name, error);
             }
         }
-        late
+        Some(late)
     }
 }
 
-/// Returns the names that a server lacks at the deadline, or `None` if it has never responded.
-async fn await_server(
-    server: &NameServer,
+#[derive(Clone, Copy)]
+enum Source<'a> {
+    Server(&'a NameServer),
+    Resolver(&'a Resolver),
+}
+
+impl Source<'_> {
+    async fn records(self, name: &str, kinds: &[RecordType]) -> Result<Vec<Record>, DnsError> {
+        let resolver = match self {
+            Self::Server(server) => return server.records(name, kinds).await,
+            Self::Resolver(resolver) => resolver,
+        };
+        let mut records = Vec::new();
+        for kind in kinds {
+            records.extend(resolver.get(name, *kind).await?);
+        }
+        Ok(records)
+    }
+}
+
+/// Returns the names that a source lacks at the deadline, or `None` if it has never responded.
+async fn await_source(
+    source: Source<'_>,
     mut names: Vec<String>,
     expected: &Expectation<'_>,
     deadline: Instant,
@@ -290,7 +320,7 @@ async fn await_server(
     let mut has_responded = false;
     loop {
         let examine = |name: String| async move {
-            let records = server.records(&name, expected.kinds).await?;
+            let records = source.records(&name, expected.kinds).await?;
             Ok::<_, DnsError>((!(expected.is_met)(&records)).then_some(name))
         };
         let round = stream::iter(names.clone()).map(examine);

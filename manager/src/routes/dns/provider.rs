@@ -16,7 +16,9 @@ use skep_proto::env_file;
 use skep_proto::file::Content;
 
 use super::DnsError;
-use super::lookup::{CONCURRENCY, Expectation, NameServer, Resolver, addresses_in, texts_in};
+use super::lookup::{
+    Authority, CONCURRENCY, Expectation, NameServer, Resolver, addresses_in, texts_in,
+};
 use crate::plan::routes::dns::mark_name;
 use crate::state::routes::dns::{DnsSettings, ProviderKind};
 use crate::state::{Operation, RouteOperation, State};
@@ -29,12 +31,14 @@ const KEY: &str = "dns";
 const MAX_CREDENTIALS_BYTES: usize = 16 << 10;
 /// How long the record of a script's test may take to reach the first name server.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long new addresses may take to reach all. After that, it is an error that users see. The comparison is repeated.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(45);
 /// A shorter value is no secret, and hiding it would garble messages.
 const MIN_HIDDEN_BYTES: usize = 6;
 /// The variables that hold no secret, by the end of their name.
 const PUBLIC: [&str; 5] = ["_PATH", "_MODE", "_NAMESERVER", "_ALGORITHM", "_TIMEOUT"];
 const MAX_ERROR_CHARS: usize = 400;
-pub(super) const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
+const ADDRESS_TYPES: [RecordType; 2] = [RecordType::A, RecordType::AAAA];
 
 pub(crate) fn stored_credentials(state: &State) -> &[u8] {
     state.route_key(KEY).map_or(&[], |(_, text)| text.bytes())
@@ -125,7 +129,7 @@ pub(super) struct Existing {
     /// Its own, or else those of a wildcard.
     pub addresses: BTreeSet<IpAddr>,
     pub is_alias: bool,
-    /// The longest TTL of the addresses, in seconds, if the provider lets skep choose it.
+    /// The longest TTL of the addresses, in seconds. Those behind Cloudflare's proxy have none.
     pub ttl: Option<u32>,
     /// The TXT values at the name of its mark.
     pub marks: Vec<String>,
@@ -183,6 +187,12 @@ impl Provider {
         u32::try_from(self.settings.ttl().as_secs()).unwrap_or(u32::MAX)
     }
 
+    /// Whether records with the right addresses are written again for their TTL. A script may ignore it.
+    pub(super) fn corrects_ttl(&self, existing: &Existing) -> bool {
+        !matches!(self.backend, Backend::Script(_))
+            && existing.ttl.is_some_and(|ttl| ttl != self.ttl())
+    }
+
     /// Adds and removes a record in each domain, under the first of two names that the credentials may change.
     pub(crate) async fn verify(&self) -> Result<(), DnsError> {
         for domain in &self.settings.domains {
@@ -191,36 +201,81 @@ impl Provider {
                 text.name = format!("_skep-test.{domain}");
                 self.add_text(&text).await.map_err(|_| error)?;
             }
-            let is_missing = self.is_missing(&text).await;
+            let arrival = self.check_arrival(domain, &text, TEST_TIMEOUT).await;
             self.remove_text(&text).await?;
-            if is_missing {
-                return Err(DnsError(format!(
-                    "no name server had the TXT record of {} after {TEST_TIMEOUT:?}; if the provider is that slow, \
-                     set EXEC_PROPAGATION_TIMEOUT or HTTPREQ_PROPAGATION_TIMEOUT to the seconds that it needs",
-                    text.name
-                )));
-            }
+            arrival?;
         }
         Ok(())
     }
 
-    /// Whether a script has reported a success, and the name servers show that it has done nothing.
-    async fn is_missing(&self, text: &Text) -> bool {
+    /// A script may report a success and do nothing, so its record has to show up in DNS.
+    async fn check_arrival(
+        &self,
+        domain: &str,
+        text: &Text,
+        timeout: Duration,
+    ) -> Result<(), DnsError> {
         if !matches!(self.backend, Backend::Script(_)) || self.given_timeout().is_some() {
-            return false;
+            return Ok(());
         }
-        let Ok(authority) = self.resolver.authority(&text.name).await else {
-            return false;
-        };
-        let expected = Expectation {
+        let mut expected = Expectation {
             kinds: &[RecordType::TXT],
             // A script may write to the target of a CNAME.
             is_met: &|records: &[Record]| {
                 is_alias(records) || texts_in(records).contains(&text.value)
             },
-            timeout: TEST_TIMEOUT,
+            timeout,
         };
-        authority.lacks_everywhere(&text.name, &expected).await
+        let name = &text.name;
+        let authority = self.resolver.authority(domain).await?;
+        let why = match authority.has_anywhere(name, &expected).await {
+            Some(true) => return Ok(()),
+            Some(false) => format!("no name server had the TXT record of {name} after {timeout:?}"),
+            None => {
+                // The name servers may have taken a third of the time.
+                expected.timeout /= 3;
+                let late = self
+                    .resolver
+                    .await_propagation(vec![name.clone()], &expected);
+                if late.await.is_empty() {
+                    return Ok(());
+                }
+                unconfirmed(&authority, name).0
+            }
+        };
+        Err(DnsError(format!(
+            "{why}; if the provider is that slow, set EXEC_PROPAGATION_TIMEOUT or HTTPREQ_PROPAGATION_TIMEOUT to the \
+             seconds that it needs"
+        )))
+    }
+
+    /// Waits until DNS has the address records of some names in `domain`. Returns those that it does not show.
+    pub(super) async fn await_addresses(
+        &self,
+        domain: &str,
+        names: Vec<String>,
+        is_met: &(dyn Fn(&[Record]) -> bool + Sync),
+    ) -> BTreeMap<String, DnsError> {
+        let expected = Expectation {
+            kinds: &ADDRESS_TYPES,
+            is_met,
+            timeout: self.given_timeout().unwrap_or(ADDRESS_TIMEOUT),
+        };
+        let authority = match self.resolver.authority(domain).await {
+            Ok(authority) => authority,
+            Err(error) => {
+                let names = names.into_iter();
+                return names.map(|name| (name, error.clone())).collect();
+            }
+        };
+        if let Some(late) = authority.await_propagation(names.clone(), &expected).await {
+            return late;
+        }
+
+        let late = self.resolver.await_propagation(names, &expected).await;
+        late.into_iter()
+            .map(|name| (name.clone(), unconfirmed(&authority, &name)))
+            .collect()
     }
 
     /// It succeeds if the value is there already.
@@ -278,7 +333,7 @@ impl Provider {
             .await
     }
 
-    /// A script lists no records, and may ignore the TTL.
+    /// A script lists no records.
     async fn read_published(&self, name: &str, mark: &str) -> Result<Existing, DnsError> {
         let authority = self.resolver.authority(name).await?;
         let mut result = Err(DnsError("it has no name server".to_owned()));
@@ -288,10 +343,7 @@ impl Provider {
                 break;
             }
         }
-        result.map(|existing| Existing {
-            ttl: None,
-            ..existing
-        })
+        result
     }
 
     fn explain<T>(
@@ -302,6 +354,13 @@ impl Provider {
         let hidden = result.map_err(|error| self.variables.hide_in(error));
         hidden.map_err(|error| DnsError(format!("cannot {operation}: {error}")))
     }
+}
+
+fn unconfirmed(authority: &Authority, name: &str) -> DnsError {
+    DnsError(format!(
+        "cannot confirm the new records of {name}: no name server of {} responds on port 53/tcp, and the resolver does not have them",
+        authority.zone
+    ))
 }
 
 fn is_alias(records: &[Record]) -> bool {

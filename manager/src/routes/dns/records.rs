@@ -1,27 +1,25 @@
 //! Makes the provider's records and the floating addresses agree with what the leader has committed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use hickory_proto::rr::Record;
+use parking_lot::Mutex;
 use skep_proto::ids::NodeId;
 use skep_proto::route::wildcard_of;
 use tokio::process::Command;
 use tonic::Status;
 
 use super::DnsError;
-use super::lookup::{CONCURRENCY, Expectation, Resolver, addresses_in};
-use super::provider::{ADDRESS_TYPES, Existing, Provider, Text, script};
-use crate::decision::{Output, RecordTarget};
+use super::lookup::{CONCURRENCY, Resolver, addresses_in};
+use super::provider::{Existing, Provider, Text, script};
+use crate::decision::{Output, RecordReport, RecordTarget, Ttls};
 use crate::plan::routes::dns::{CallResult, mark, mark_name};
 use crate::routes::calls::RouteCalls;
 use crate::routes::served;
-use crate::state::{RecordOwner, State};
-
-/// After that, it is an error that users see. The comparison is repeated.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(45);
+use crate::state::{Published, RecordOwner, State};
 
 type Results<T> = BTreeMap<String, Result<T, DnsError>>;
 
@@ -52,6 +50,11 @@ fn owner(name: &str, found: &Results<Existing>, mark: &str) -> Option<RecordOwne
     })
 }
 
+fn note_ttl(ttls: &mut Ttls, address: IpAddr, ttl: Duration) {
+    let longest = ttls.entry(address).or_default();
+    *longest = ttl.max(*longest);
+}
+
 /// One comparison of all names.
 struct Comparison<'a> {
     calls: &'a RouteCalls,
@@ -62,13 +65,46 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
+    /// Returns the output that has longer TTLs stored, if the records of the cluster's names have any.
+    fn unknown_ttls(&self, published: &Published) -> Option<Output> {
+        let mut names = BTreeSet::new();
+        let mut ttls = Ttls::new();
+        for name in &self.target.names {
+            let is_own = owner(name, &self.found, &self.mark) == Some(RecordOwner::Cluster);
+            let Some(existing) = self.found[name].as_ref().ok().filter(|_| is_own) else {
+                continue;
+            };
+            let ttl = Duration::from_secs(existing.ttl.unwrap_or(0).into());
+            for address in &existing.addresses {
+                if self.target.concerns(*address) && !published.knows_ttl(*address, ttl) {
+                    names.insert(name.clone());
+                    note_ttl(&mut ttls, *address, ttl);
+                }
+            }
+        }
+        (!names.is_empty()).then_some(Output::UnknownTtls(names, ttls))
+    }
+
+    /// Changes the records. Returns the result for each name, and the TTLs that the name servers then have.
+    async fn carry_out(&self) -> (Results<RecordOwner>, Ttls) {
+        let change = |name: String| async move {
+            let result = self.change(&name).await;
+            (name, result)
+        };
+        let names = Vec::from_iter(self.found.keys().cloned());
+        let changes = stream::iter(names).map(change).buffered(CONCURRENCY);
+        let mut results = changes.collect().await;
+        let ttls = self.await_propagation(&mut results).await;
+        (results, ttls)
+    }
+
     async fn change(&self, name: &str) -> Result<RecordOwner, DnsError> {
         let existing = self.found[name].as_ref().map_err(Clone::clone)?;
         let owner = owner(name, &self.found, &self.mark).unwrap_or(RecordOwner::Other);
         let is_marked = existing.marks.contains(&self.mark);
         let mark = Text::new(mark_name(&self.provider.settings, name), self.mark.clone());
-        let is_current = existing.addresses == self.target.addresses
-            && existing.ttl.is_none_or(|ttl| ttl == self.provider.ttl());
+        let is_current =
+            existing.addresses == self.target.addresses && !self.provider.corrects_ttl(existing);
 
         if self.target.released.contains(name) {
             if is_marked {
@@ -93,7 +129,7 @@ impl Comparison<'_> {
     }
 
     /// The TTL counts only from when the last name server has the change. Cloudflare's proxy has addresses of its own.
-    async fn await_propagation(&self, results: &mut Results<RecordOwner>) {
+    async fn await_propagation(&self, results: &mut Results<RecordOwner>) -> Ttls {
         let mut by_domain: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for name in &self.target.names {
             if let Some(domain) = self.provider.settings.domain_of(name)
@@ -102,24 +138,27 @@ impl Comparison<'_> {
                 by_domain.entry(domain).or_default().push(name.clone());
             }
         }
-        let expected = Expectation {
-            kinds: &ADDRESS_TYPES,
-            is_met: &|records: &[Record]| {
-                let addresses = addresses_in(records);
-                !addresses.is_empty() && addresses.is_disjoint(&self.target.withdrawn)
-            },
-            timeout: self.provider.given_timeout().unwrap_or(PROPAGATION_TIMEOUT),
+
+        let ttls = Mutex::new(Ttls::new());
+        let is_met = |records: &[Record]| {
+            let addresses = addresses_in(records);
+            if addresses.is_empty() || !addresses.is_disjoint(&self.target.withdrawn) {
+                return false;
+            }
+            for record in records {
+                let address = record.data.ip_addr();
+                if let Some(address) = address.filter(|address| self.target.concerns(*address)) {
+                    let ttl = Duration::from_secs(record.ttl.into());
+                    note_ttl(&mut ttls.lock(), address, ttl);
+                }
+            }
+            true
         };
         for (domain, names) in by_domain {
-            let late = match self.provider.resolver.authority(domain).await {
-                Ok(authority) => authority.await_propagation(names, &expected).await,
-                Err(error) => names
-                    .into_iter()
-                    .map(|name| (name, error.clone()))
-                    .collect(),
-            };
+            let late = self.provider.await_addresses(domain, names, &is_met).await;
             results.extend(late.into_iter().map(|(name, error)| (name, Err(error))));
         }
+        ttls.into_inner()
     }
 }
 
@@ -132,12 +171,21 @@ impl RouteCalls {
 
     /// A name that fails holds up no other.
     pub(crate) async fn sync_records(&self, target: &RecordTarget) -> Result<Output, Status> {
-        let results = self.compare(target).await.unwrap_or_else(|error| {
-            let names = target.names.union(&target.released);
-            names
-                .map(|name| (name.clone(), Err(error.clone())))
-                .collect()
-        });
+        let (results, ttls) = match self.compare(target).await {
+            Ok(comparison) => {
+                let unknown = comparison.unknown_ttls(self.store.stale().published());
+                if let Some(output) = unknown {
+                    return Ok(output);
+                }
+                comparison.carry_out().await
+            }
+            Err(error) => {
+                let names = target.names.union(&target.released);
+                let results = names.map(|name| (name.clone(), Err(error.clone())));
+                (results.collect(), Ttls::new())
+            }
+        };
+
         let mut owners = BTreeMap::new();
         let mut errors = BTreeMap::new();
         for (name, result) in results {
@@ -152,31 +200,26 @@ impl RouteCalls {
             settings: target.settings,
             errors,
         });
-        Ok(Output::Records(owners, first))
+        Ok(Output::Records(RecordReport {
+            owners,
+            ttls,
+            error: first,
+        }))
     }
 
-    async fn compare(&self, target: &RecordTarget) -> Result<Results<RecordOwner>, DnsError> {
+    async fn compare<'a>(&'a self, target: &'a RecordTarget) -> Result<Comparison<'a>, DnsError> {
         let state = self.store.stale();
         let provider = Provider::of(&state).await?;
         let mark = mark(&state);
         drop(state);
         let names = Vec::from_iter(target.names.union(&target.released).cloned());
-        let comparison = &Comparison {
+        Ok(Comparison {
             calls: self,
             target,
-            found: provider.read(names.clone()).await,
+            found: provider.read(names).await,
             provider,
             mark,
-        };
-
-        let change = |name: String| async move {
-            let result = comparison.change(&name).await;
-            (name, result)
-        };
-        let changes = stream::iter(names).map(change).buffered(CONCURRENCY);
-        let mut results = changes.collect().await;
-        comparison.await_propagation(&mut results).await;
-        Ok(results)
+        })
     }
 
     pub(crate) async fn move_address(
@@ -221,7 +264,7 @@ impl RouteCalls {
     pub(crate) async fn resolve_hosts(&self) -> Result<Output, Status> {
         let state = self.store.stale();
         let routes = served(&state).routes.into_iter();
-        let hosts = std::collections::BTreeSet::from_iter(routes.map(|(_, route)| route.host));
+        let hosts = BTreeSet::from_iter(routes.map(|(_, route)| route.host));
         // A machine without a resolver has nothing to report.
         let Ok(resolver) = &Resolver::new(state.route_settings().dns.resolver) else {
             return Ok(Output::Nothing);

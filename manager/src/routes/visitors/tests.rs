@@ -24,6 +24,11 @@ struct Site {
     world: World,
     /// The last byte of each address at the provider.
     records: Vec<u8>,
+    /// Their TTL.
+    ttl: Duration,
+    ignores_ttl: bool,
+    /// The leader is lost between its next change and the end of that call.
+    loses_leader: bool,
     holder: Option<u128>,
     released: BTreeSet<String>,
     is_provider_down: bool,
@@ -68,6 +73,9 @@ impl Site {
         let mut site = Self {
             world,
             records: Vec::new(),
+            ttl: Duration::ZERO,
+            ignores_ttl: false,
+            loses_leader: false,
             holder: None,
             released: BTreeSet::new(),
             is_provider_down: false,
@@ -82,33 +90,74 @@ impl Site {
             self.world.tick();
             for (id, call) in self.world.calls.clone() {
                 let output = match call {
-                    Call::SyncRecords(..) if self.is_provider_down => {
-                        Output::Records(BTreeMap::new(), Some("down".into()))
-                    }
-                    Call::SyncRecords(_, target) => {
-                        let last = |address: &IpAddr| {
-                            address.to_string()["192.0.2.".len()..].parse().unwrap()
-                        };
-                        self.records = target.addresses.iter().map(last).collect();
-                        self.released.extend(target.released.iter().cloned());
-                        let names = target.names.iter().cloned();
-                        Output::Records(
-                            names.map(|name| (name, RecordOwner::Cluster)).collect(),
-                            None,
-                        )
-                    }
+                    Call::SyncRecords(_, target) => self.compare(&target),
                     Call::MoveAddress { holder, .. } if !self.is_hook_stuck => {
                         self.holder = Some(holder.bits());
                         Output::PhaseDone
                     }
                     _ => continue,
                 };
+                if self.loses_leader && matches!(output, Output::Records(_)) {
+                    self.loses_leader = false;
+                    self.world.elect();
+                    break;
+                }
                 self.world.calls.remove(&id);
                 self.world
                     .decider
                     .call_ended(&id, Ok(output), self.world.facts.now);
             }
         }
+    }
+
+    fn compare(&mut self, target: &RecordTarget) -> Output {
+        if self.is_provider_down {
+            return Output::Records(RecordReport {
+                error: Some("down".into()),
+                ..RecordReport::default()
+            });
+        }
+        let published = self.world.state.published();
+        let mut unknown = self.ttls();
+        unknown.retain(|address, ttl| {
+            target.concerns(*address) && !published.knows_ttl(*address, *ttl)
+        });
+        if !unknown.is_empty() {
+            return Output::UnknownTtls(target.names.clone(), unknown);
+        }
+
+        let last = |address: &IpAddr| address.to_string()["192.0.2.".len()..].parse().unwrap();
+        self.records = target.addresses.iter().map(last).collect();
+        if !self.ignores_ttl {
+            self.ttl = self.world.state.route_settings().dns.ttl();
+        }
+        self.released.extend(target.released.iter().cloned());
+        let names = target.names.iter().cloned();
+        Output::Records(RecordReport {
+            owners: names.map(|name| (name, RecordOwner::Cluster)).collect(),
+            ttls: self.ttls(),
+            error: None,
+        })
+    }
+
+    fn ttls(&self) -> Ttls {
+        let entry = |last: &u8| (IpAddr::from([192, 0, 2, *last]), self.ttl);
+        self.records.iter().map(entry).collect()
+    }
+
+    fn configure(&mut self, changes: &[(&str, &str)]) {
+        let texts = changes
+            .iter()
+            .map(|(name, text)| ((*name).into(), (*text).into()));
+        let settings = Settings::clone(self.world.state.route_settings()).with(&texts.collect());
+        self.world
+            .operate(self.world.state.put_route_settings(settings.unwrap()));
+    }
+
+    /// Gives the cluster a name whose records have these addresses, and a TTL of 400 s.
+    fn hand_over(&mut self, records: &[u8]) {
+        (self.records, self.ttl) = (records.to_vec(), Duration::from_secs(400));
+        self.configure(&RECORDS);
     }
 
     fn turn(&mut self, number: u128, state: NodeState, seconds: u64) {
@@ -122,7 +171,7 @@ impl Site {
             node: NodeId::new(1),
             stop: Stop::Reboot,
             force: false,
-            timeout: Duration::from_secs(600),
+            timeout: Duration::from_secs(900),
             with_image_volumes: BTreeSet::new(),
         };
         let queued = requests::queue(&self.world.state, request, self.world.facts.now);
@@ -210,6 +259,82 @@ fn a_reboot_waits_for_the_provider_and_then_for_the_ttl() {
 }
 
 #[test]
+fn a_reboot_waits_for_the_longest_ttl_that_its_address_has_had() {
+    type Case = (&'static str, fn(&mut Site), u64);
+    let cases: [Case; 8] = [
+        ("no change", |_| {}, 70),
+        ("a handover", |site| site.hand_over(&[1]), 400),
+        ("a handover of other nodes", |site| site.hand_over(&[2]), 70),
+        (
+            "a handover whose leader is lost",
+            |site| {
+                site.hand_over(&[1]);
+                site.loses_leader = true;
+            },
+            400,
+        ),
+        (
+            "a script that ignores the TTL",
+            |site| {
+                site.hand_over(&[2]);
+                site.ignores_ttl = true;
+            },
+            410,
+        ),
+        (
+            "a lowered TTL",
+            |site| {
+                site.configure(&[("dns-ttl", "300")]);
+                site.run(5);
+                site.configure(&[("dns-ttl", "5")]);
+            },
+            300,
+        ),
+        (
+            "a TTL that is lowered while the node is withdrawn",
+            |site| {
+                site.configure(&[("dns-ttl", "300")]);
+                site.run(5);
+                site.turn(1, NodeState::Down, 3);
+                site.configure(&[("dns-ttl", "5")]);
+                site.world.turn(1, NodeState::Up);
+            },
+            297,
+        ),
+        (
+            "a new floating address",
+            |site| site.configure(&FLOATING),
+            60,
+        ),
+    ];
+    for (name, cause, seconds) in cases {
+        let mut site = Site::new(&RECORDS);
+        cause(&mut site);
+        site.run(10);
+        site.world.elect();
+        site.request_reboot();
+        site.run(seconds - 10);
+        assert!(!site.may_reboot(), "{name}");
+        site.run(15);
+        assert!(site.may_reboot(), "{name}");
+        let state = &site.world.state;
+        assert_eq!(state.reloaded().published(), state.published(), "{name}");
+    }
+}
+
+#[test]
+fn a_handover_during_a_turn_lengthens_its_wait() {
+    let mut site = Site::new(&RECORDS);
+    site.request_reboot();
+    site.run(30);
+    site.hand_over(&[1]);
+    site.run(400);
+    assert!(!site.may_reboot());
+    site.run(15);
+    assert!(site.may_reboot());
+}
+
+#[test]
 fn the_only_node_with_an_address_reboots_without_a_wait() {
     let mut site = Site::new(&RECORDS);
     for number in [2, 3] {
@@ -226,6 +351,8 @@ fn the_only_node_with_an_address_reboots_without_a_wait() {
 fn a_floating_address_leaves_a_node_that_stops_and_does_not_return() {
     let mut site = Site::new(&[&RECORDS[..], &FLOATING].concat());
     assert_eq!((site.holder, &*site.records), (Some(1), &[99][..]));
+    // The records had the addresses of the nodes until the hook succeeded.
+    site.run(30);
     site.request_reboot();
     site.run(10);
     assert!(site.may_reboot());
@@ -241,10 +368,7 @@ fn a_floating_address_leaves_a_node_that_stops_and_does_not_return() {
 fn the_records_get_a_floating_address_only_once_it_has_moved() {
     let mut site = Site::new(&RECORDS);
     site.is_hook_stuck = true;
-    let texts = FLOATING.map(|(name, text)| (name.to_owned(), text.to_owned()));
-    let settings = Settings::clone(site.world.state.route_settings()).with(&texts.into());
-    site.world
-        .operate(site.world.state.put_route_settings(settings.unwrap()));
+    site.configure(&FLOATING);
     site.turn(2, NodeState::Down, 10);
     assert_eq!(site.records, [1, 3]);
     site.is_hook_stuck = false;

@@ -164,6 +164,26 @@ pub struct Published {
     pub(crate) withdrawal: Option<Withdrawal>,
     /// The names that have been examined at the provider.
     pub names: BTreeMap<String, RecordOwner>,
+    /// The addresses of the cluster that resolvers may have for its names.
+    pub(crate) caching: BTreeMap<IpAddr, Caching>,
+}
+
+impl Published {
+    /// Whether it is known that a name server may have `address` with such a TTL.
+    pub fn knows_ttl(&self, address: IpAddr, ttl: Duration) -> bool {
+        let caching = self.caching.get(&address);
+        ttl <= caching.map_or(Duration::ZERO, |caching| caching.ttl)
+    }
+}
+
+/// For how long resolvers may keep an address. That is longer than `--dns-ttl` after a handover, after the setting was
+/// lowered, and with a script that ignores it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct Caching {
+    /// The longest TTL with which a name server may have it now. Zero if none has it.
+    pub ttl: Duration,
+    /// When the responses with an earlier, longer TTL have expired.
+    pub expires: ClusterTime,
 }
 
 /// Whose the address records of a name are.

@@ -12,11 +12,11 @@ use super::{CREATE, ON, ends, put, start_pebble};
 use crate::SKEP;
 
 const SECRET: &str = "c2VjcmV0LW9mLXRoZS1sYWItMDEyMzQ1Njc4OWFiY2Q=";
-const PROVIDER: &str =
+pub const PROVIDER: &str =
     "route config --dns-provider rfc2136 --dns-domain example.test --dns-credentials /run/dns.env";
 
 /// The zone `example.test`, whose primary is the resolver of all machines, and `other.test`, which takes no updates.
-struct Zone<'a> {
+pub struct Zone<'a> {
     cluster: &'a Cluster,
     /// Sets the paths for bind9's programs.
     prelude: String,
@@ -24,7 +24,7 @@ struct Zone<'a> {
 
 impl<'a> Zone<'a> {
     /// The secondary is in the same machine, and gets a change only from [`Self::transfer`].
-    fn start(cluster: &'a Cluster, has_secondary: bool) -> Self {
+    pub fn start(cluster: &'a Cluster, has_secondary: bool) -> Self {
         let tools = packages::tools(&["bind9", "bind9-dnsutils", "bind9-libs"]);
         let prelude = format!(
             "export PATH={0}/usr/sbin:{0}/usr/bin:$PATH LD_LIBRARY_PATH=$(echo {0}/usr/lib/*-gnu {0}/lib/*-gnu | tr ' ' :)\n",
@@ -112,10 +112,22 @@ impl<'a> Zone<'a> {
             .shell("outside", &format!("{}{script}", self.prelude))
     }
 
-    fn dig(&self, query: &str) -> BTreeSet<String> {
+    pub fn dig(&self, query: &str) -> BTreeSet<String> {
         let primary = self.cluster.lab.address("outside").unwrap();
         let found = self.shell(&format!("set -f; dig @{primary} +short {query}"));
         found.lines().map(str::to_owned).collect()
+    }
+
+    fn add(&self, record: &str) {
+        let primary = self.cluster.lab.address("outside").unwrap();
+        self.shell(&format!("printf 'server {primary}\\nupdate add {record}\\nsend\\n' | nsupdate -y hmac-sha256:skep:{SECRET}"));
+    }
+
+    /// Adds the mark that the last warning asks for.
+    fn mark(&self) {
+        let warnings = self.cluster.skep_output(ON, "route ls").err;
+        let (_, mark) = warnings.trim().rsplit_once("add this record: ").unwrap();
+        self.add(&mark.replace(" TXT", " 2 TXT"));
     }
 
     fn transfer(&self) {
@@ -323,7 +335,11 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
     cluster.shell(ON, script);
     let report: Value = serde_json::from_str(&cluster.shell(ON, "cat /run/report.json")).unwrap();
     assert_eq!(report["requests"]["doors"][0]["affected_ms"], 0, "{report}");
-    assert_eq!(visits_lost_in_a_reboot(&zone), "");
+    assert_eq!(
+        visits_lost(&zone, "shop", || cut_power_in_a_turn(&cluster)),
+        ""
+    );
+    reboot_after_the_handover_of_a_long_ttl(&zone);
     cluster.until("the node is listed again", || has(&all));
 
     let leader = cluster.leader(ON).unwrap();
@@ -331,10 +347,9 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
     cluster.lab.kill(&leader).unwrap();
     let killed = Instant::now();
     cluster.until("the leader is withdrawn", || has(&others));
-    println!(
-        "the records were changed {:?} after the power loss",
-        killed.elapsed()
-    );
+    let taken = killed.elapsed();
+    println!("the records were changed {taken:?} after the power loss");
+    assert!(taken < Duration::from_secs(15));
 
     cluster.start(&leader);
     cluster.until("all nodes are ready", || cluster.ready() == 3);
@@ -348,11 +363,7 @@ fn records_follow_a_reboot_and_the_loss_of_the_leader() {
 fn hand_over_a_host_of_a_wildcard_record(zone: &Zone<'_>) {
     let cluster = zone.cluster;
     deploy(cluster, &create("wiki", 0, "http://wiki.lan.example.test"));
-    let warnings = cluster.skep_output(ON, "route ls").err;
-    let (_, mark) = warnings.trim().rsplit_once("add this record: ").unwrap();
-    let primary = cluster.lab.address("outside").unwrap();
-    let mark = mark.replace(" TXT", " 2 TXT");
-    zone.shell(&format!("printf 'server {primary}\\nupdate add {mark}\\nsend\\n' | nsupdate -y hmac-sha256:skep:{SECRET}"));
+    zone.mark();
     assert_eq!(
         zone.dig("wiki.lan.example.test"),
         zone.addresses(&["outside"])
@@ -365,22 +376,50 @@ fn hand_over_a_host_of_a_wildcard_record(zone: &Zone<'_>) {
     );
 }
 
-/// Reboots node-3 while a client keeps each DNS response for its whole TTL, and requests all its addresses.
-fn visits_lost_in_a_reboot(zone: &Zone<'_>) -> String {
+fn reboot_after_the_handover_of_a_long_ttl(zone: &Zone<'_>) {
+    let cluster = zone.cluster;
+    let address = cluster.lab.address("node-3").unwrap();
+    cluster.until("all nodes are ready", || cluster.ready() == 3);
+    zone.add(&format!("tools.example.test 25 A {address}"));
+    let route = "--route https://tools.example.test,port=80";
+    let create = format!("{CREATE} tools --constraint node.hostname!=node-3 {route} skep/hello");
+    deploy(cluster, &create);
+
+    let lost = visits_lost(zone, "tools", || {
+        zone.mark();
+        cluster.skep_ok(ON, "route config --dns-records on");
+        cut_power_in_a_turn(cluster);
+    });
+    assert_eq!(lost, "");
+}
+
+/// Runs `action` while a client keeps each DNS response for its whole TTL, and requests all its addresses.
+pub fn visits_lost(zone: &Zone<'_>, name: &str, action: impl FnOnce()) -> String {
     let cluster = zone.cluster;
     let primary = cluster.lab.address("outside").unwrap();
+    let host = format!("{name}.example.test");
     let visit = format!(
         "until [ -e /run/stop ]; do
-            addresses=$(dig @{primary} +short shop.example.test); end=$(($(date +%s%3N) + 2000))
+            dig @{primary} +noall +answer {host} >/run/resolved
+            addresses=$(awk '{{ print $5 }}' /run/resolved); ttl=$(awk 'END {{ print $2 + 0 }}' /run/resolved)
             [ -n \"$addresses\" ] || echo no address
+            end=$(($(date +%s%3N) + ttl * 1000))
             while [ $(date +%s%3N) -lt $end ]; do for address in $addresses; do
-                env -u LD_LIBRARY_PATH curl -fsk -m 5 -o /dev/null --resolve shop.example.test:443:$address https://shop.example.test/ || echo $address
+                env -u LD_LIBRARY_PATH curl -fsk -m 5 -o /dev/null --resolve {host}:443:$address https://{host}/ || echo $address
             done; sleep 0.1; done
         done >/run/lost; touch /run/stopped"
     );
+    zone.shell("rm -f /run/resolved /run/stop /run/stopped");
     put(cluster, "outside", "/run/visit", visit);
     zone.shell("setsid -f sh /run/visit </dev/null >/dev/null 2>&1");
 
+    zone.shell("until [ -s /run/resolved ]; do sleep 0.1; done");
+    action();
+    zone.shell("touch /run/stop; until [ -e /run/stopped ]; do sleep 0.1; done; cat /run/lost")
+}
+
+fn cut_power_in_a_turn(cluster: &Cluster) {
+    cluster.shell(ON, "rm -f /run/granted /run/rebooted");
     std::thread::scope(|scope| {
         let program = "touch /run/granted; until [ -e /run/rebooted ]; do sleep 0.1; done";
         scope.spawn(move || {
@@ -397,7 +436,6 @@ fn visits_lost_in_a_reboot(zone: &Zone<'_>) -> String {
         cluster.start("node-3");
         cluster.shell(ON, "touch /run/rebooted");
     });
-    zone.shell("touch /run/stop; until [ -e /run/stopped ]; do sleep 0.1; done; cat /run/lost")
 }
 
 #[test]

@@ -28,6 +28,8 @@ const MAX_PAGES: u32 = 200;
 /// A longer rate limit is an error, so that users see it. The call is repeated anyway.
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 const MAX_ATTEMPTS: u32 = 4;
+/// The seconds that the TTL 1 stands for.
+const AUTOMATIC_TTL: u32 = 300;
 /// The same record exists already.
 const DUPLICATE: [u32; 2] = [81057, 81058];
 const NO_SUCH_RECORD: u32 = 81044;
@@ -157,7 +159,13 @@ impl Cloudflare {
             is_alias: resolving.iter().any(|record| record.kind == "CNAME"),
             ttl: addresses
                 .filter(|record| !record.proxied)
-                .map(|record| record.ttl)
+                .map(|record| {
+                    if record.ttl == 1 {
+                        AUTOMATIC_TTL
+                    } else {
+                        record.ttl
+                    }
+                })
                 .max(),
             marks: marks.map(str::to_owned).collect(),
         })

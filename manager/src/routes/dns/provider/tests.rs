@@ -3,13 +3,17 @@
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Arc;
 
+use hickory_proto::op::Message;
+use hickory_proto::rr::RData;
+use hickory_proto::rr::rdata::{NS, TXT};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
 use crate::routes::Settings;
+use crate::routes::dns::lookup::fqdn;
 
 const TOKEN: &str = "t0ken-s3cret";
 /// Smaller than any page that is requested.
@@ -421,4 +425,74 @@ async fn a_command_has_ended_although_its_child_goes_on() {
         .await
         .unwrap();
     drop(writer);
+}
+
+/// Returns a script that does nothing, on a manager that can ask no name server. Its resolver has `records`.
+async fn script_without_name_servers(variables: &str, records: &[(&str, RData)]) -> Provider {
+    let server = RData::NS(NS(fqdn("no-address.example.com").unwrap()));
+    let all = records.iter().cloned().chain([("example.com", server)]);
+    let all =
+        Vec::from_iter(all.map(|(name, data)| Record::from_rdata(fqdn(name).unwrap(), 60, data)));
+    let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let resolver = Resolver::new(Some(socket.local_addr().unwrap())).unwrap();
+    tokio::spawn(async move {
+        let mut bytes = [0; 4096];
+        while let Ok((length, client)) = socket.recv_from(&mut bytes).await {
+            let request = Message::from_vec(&bytes[..length]).unwrap();
+            let query = &request.queries[0];
+            let mut response = Message::response(request.metadata.id, request.metadata.op_code);
+            response.metadata.recursion_available = true;
+            response.add_query(query.clone());
+            let found = all.iter().filter(|record| {
+                record.name == *query.name() && record.record_type() == query.query_type()
+            });
+            response.add_answers(found.cloned());
+            socket
+                .send_to(&response.to_vec().unwrap(), client)
+                .await
+                .unwrap();
+        }
+    });
+
+    let credentials = format!("EXEC_PATH=/bin/true\n{variables}");
+    Provider {
+        resolver,
+        ..provider("exec", &credentials).await.unwrap()
+    }
+}
+
+#[tokio::test]
+async fn without_name_servers_a_script_is_accepted_only_if_the_resolver_has_its_record() {
+    let value = TXT::try_new(std::iter::once(&b"a"[..])).unwrap();
+    let records = [("_acme-challenge.example.com", RData::TXT(value))];
+    let provider = script_without_name_servers("", &records).await;
+    let check = async |value| {
+        let timeout = Duration::from_millis(300);
+        provider
+            .check_arrival("example.com", &text(value), timeout)
+            .await
+    };
+
+    check("a").await.unwrap();
+    let error = check("b").await.unwrap_err().to_string();
+    assert!(error.contains("responds on port 53/tcp"), "{error}");
+}
+
+#[tokio::test]
+async fn without_name_servers_only_the_addresses_that_the_resolver_has_are_confirmed() {
+    let address = |last: u8| RData::from(IpAddr::from([192, 0, 2, last]));
+    let records = [
+        ("new.example.com", address(2)),
+        ("old.example.com", address(1)),
+    ];
+    let provider = script_without_name_servers("EXEC_PROPAGATION_TIMEOUT=0", &records).await;
+    let names = records.map(|(name, _)| name.to_owned());
+
+    let is_met = |records: &[Record]| addresses_in(records) == addresses(&[2]);
+    let late = provider
+        .await_addresses("example.com", names.into(), &is_met)
+        .await;
+    assert_eq!(Vec::from_iter(late.keys()), ["old.example.com"]);
+    let error = late["old.example.com"].to_string();
+    assert!(error.contains("responds on port 53/tcp"), "{error}");
 }
