@@ -1,9 +1,10 @@
 //! DNS: a resolver at 127.0.0.11 in every container.
 //!
-//! It answers names in the view and forwards other queries unchanged. It has no cache and no zone.
+//! It answers names in the view and forwards other queries. It has no cache and no zone.
 
 mod answer;
 mod directory;
+mod families;
 mod forward;
 mod handover;
 mod quick;

@@ -61,7 +61,7 @@ pub(super) fn judge(
     }
 }
 
-/// Returns an error response with code `why`.
+/// Returns a response without records, with the code `why`.
 pub(super) fn failure(bytes: &[u8], why: ResponseCode) -> Option<Vec<u8>> {
     let query = Message::from_vec(bytes).ok()?;
     match refuse(&query, why) {

@@ -9,13 +9,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hickory_proto::op::ResponseCode;
+use skep_proto::encryption::is_public;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::answer::{Transport, failure};
-use super::search;
+use super::{families, search};
 use crate::container::record::Record;
 use crate::kernel::Kernel;
 use crate::names::Ns;
@@ -40,6 +41,8 @@ type Server = (Ns, SocketAddr);
 /// The external resolvers of one container.
 pub(crate) struct Upstream<K> {
     forwarder: Arc<Forwarder<K>>,
+    /// The container's namespace.
+    ns: Ns,
     /// `None` for the node's resolvers.
     servers: Option<Vec<Server>>,
     /// Its own search domains; if the list is empty, the node's.
@@ -68,6 +71,7 @@ impl<K: Kernel> Upstream<K> {
         let uses_nodes = record.outside && record.servers.is_empty();
         Self {
             forwarder,
+            ns: ns.clone(),
             servers: (!uses_nodes).then(|| own.collect()),
             search: record.search.clone(),
         }
@@ -75,6 +79,34 @@ impl<K: Kernel> Upstream<K> {
 
     /// Returns the response to a query for an external name.
     pub(super) async fn resolve(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let response = self.forward(query, transport).await?;
+        if self.needs_ipv6(query, &response, transport).await {
+            return failure(query, ResponseCode::NoError);
+        }
+        Some(response)
+    }
+
+    /// Whether a response has IPv4 addresses that the node has no route to, for a name that the container reaches by IPv6.
+    async fn needs_ipv6(&self, query: &[u8], response: &[u8], transport: Transport) -> bool {
+        let Some(for_ipv6) = families::for_ipv6(query) else {
+            return false;
+        };
+        // A private address may be on one of the container's networks, or be the verdict of a block list.
+        let ipv4 = families::addresses(response);
+        if ipv4.is_empty()
+            || !ipv4.iter().all(|address| is_public(*address))
+            || self.forwarder.routes_any(&Ns::Host, &ipv4).await
+        {
+            return false;
+        }
+
+        let response = self.forward(&for_ipv6, transport).await;
+        let ipv6 = families::addresses(&response.unwrap_or_default());
+        self.forwarder.routes_any(&Ns::Host, &ipv6).await
+            && self.forwarder.routes_any(&self.ns, &ipv6).await
+    }
+
+    async fn forward(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         if self.servers.as_ref().is_some_and(Vec::is_empty) {
             return failure(query, ResponseCode::NXDomain);
         }
@@ -151,6 +183,18 @@ impl<K: Kernel> Forwarder<K> {
         }
     }
 
+    /// Whether a namespace has a route to one of some addresses. No packet is sent.
+    async fn routes_any(&self, ns: &Ns, addresses: &[IpAddr]) -> bool {
+        for address in addresses {
+            let to = SocketAddr::new(*address, PORT);
+            let socket = self.kernel.udp(ns, any_address_for(&to)).await;
+            if matches!(socket, Ok(Some(socket)) if socket.connect(to).is_ok()) {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Rereads `resolv.conf` for each query, since the node may have moved to another network.
     async fn resolv_conf(&self) -> String {
         tokio::fs::read_to_string(&self.resolv_conf)
@@ -173,13 +217,9 @@ impl<K: Kernel> Forwarder<K> {
     }
 
     async fn by_udp(&self, (ns, resolver): &Server, query: &[u8]) -> io::Result<Vec<u8>> {
-        let any = match resolver {
-            SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
-            SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
-        };
         let socket = self
             .kernel
-            .udp(ns, any)
+            .udp(ns, any_address_for(resolver))
             .await
             .map_err(|error| error.source)?;
         let socket = UdpSocket::from_std(socket.ok_or(io::ErrorKind::Unsupported)?)?;
@@ -204,6 +244,14 @@ impl<K: Kernel> Forwarder<K> {
         let mut stream = TcpStream::from_std(stream)?;
         write_message(&mut stream, query).await?;
         read_message(&mut stream).await
+    }
+}
+
+/// Returns the address to bind for talking to `peer`.
+fn any_address_for(peer: &SocketAddr) -> SocketAddr {
+    match peer {
+        SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
+        SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
     }
 }
 
