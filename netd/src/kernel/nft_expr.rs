@@ -65,6 +65,7 @@ pub(super) fn encode(expr: &Expr) -> ListAttribute<ExpressionAttribute> {
             "fib",
             vec![number(1, register(*to)), number(2, 1), number(3, 2)],
         ),
+        Expr::RouteMss { to } => ("rt", vec![number(1, register(*to)), number(2, 3)]),
         other => encode_action(other),
     };
     Expressions::Other {
@@ -122,6 +123,8 @@ fn encode_action(expr: &Expr) -> (&'static str, Vec<DefaultNla>) {
         Expr::Dnat { address, port } => ("nat", dnat(*address, *port)),
         Expr::StoreIpv4 { offset, from } => ("payload", store_ipv4(*offset, *from)),
         Expr::Duplicate { via } => ("dup", vec![number(1, register(*via))]),
+        Expr::ToNetworkOrder { reg } => ("byteorder", to_network_order(*reg)),
+        Expr::LimitMss { from } => ("exthdr", limit_mss(*from)),
         Expr::Masquerade => ("masq", Vec::new()),
         Expr::Reset => ("reject", vec![number(1, REJECT_WITH_RESET)]),
         Expr::Immediate { to, bytes } => {
@@ -144,6 +147,29 @@ fn store_ipv4(offset: u32, from: Reg) -> Vec<DefaultNla> {
         number(7, CHECKSUM_OFFSET),
     ]);
     all
+}
+
+fn to_network_order(reg: Reg) -> Vec<DefaultNla> {
+    const HOST_TO_NETWORK: u32 = 1;
+    vec![
+        number(1, register(reg)),
+        number(2, register(reg)),
+        number(3, HOST_TO_NETWORK),
+        number(4, 2),
+        number(5, 2),
+    ]
+}
+
+fn limit_mss(from: Reg) -> Vec<DefaultNla> {
+    const MSS: u8 = 2;
+    const TCP_OPTION: u32 = 1;
+    vec![
+        DefaultNla::new(2, vec![MSS]),
+        number(3, 2),
+        number(4, 2),
+        number(6, TCP_OPTION),
+        number(7, register(from)),
+    ]
 }
 
 fn bitwise(reg: Reg, mask: &[u8], xor: &[u8]) -> (&'static str, Vec<DefaultNla>) {

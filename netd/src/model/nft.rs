@@ -231,6 +231,18 @@ pub enum Expr {
     RouteDevice {
         to: Reg,
     },
+    /// Loads the largest TCP segment that the packet's route carries, in the byte order of the machine.
+    RouteMss {
+        to: Reg,
+    },
+    /// Converts two bytes to network byte order.
+    ToNetworkOrder {
+        reg: Reg,
+    },
+    /// Lowers the maximum segment size that a TCP packet announces.
+    LimitMss {
+        from: Reg,
+    },
     Mask {
         reg: Reg,
         mask: Vec<u8>,

@@ -18,6 +18,8 @@ const SOURCE_OFFSET: u32 = 8;
 const DESTINATION_OFFSET: u32 = 24;
 /// The first byte of a multicast address.
 const MULTICAST: u8 = 0xff;
+const TCP_FLAGS_OFFSET: u32 = 13;
+const SYN: u8 = 0x02;
 /// After destination NAT, which gives the packets to published ports a destination that has a route.
 const AFTER_NAT: i32 = NAT_DESTINATION + 20;
 
@@ -120,6 +122,7 @@ fn forwarding(rules: &Ipv6Rules) -> Vec<Edit> {
         all.push(dropped(&[leaves_by(name)]));
     }
     for (name, _) in &rules.subnets {
+        all.push([arrives_on(name), limit_segments()].concat());
         all.push(accepted(&[arrives_on(name), original()]));
         all.push(dropped(&[arrives_on(name)]));
     }
@@ -132,6 +135,25 @@ fn forwarding(rules: &Ipv6Rules) -> Vec<Edit> {
     let mut edits = vec![chain(IP6, "through", hook)];
     edits.extend(all.into_iter().map(|tests| rule(IP6, "through", tests)));
     edits
+}
+
+/// Makes a new connection announce no more than its route carries, as one of the node does. A router can advertise an MTU
+/// below that of the device, and the ICMP errors about larger replies are often lost.
+fn limit_segments() -> Vec<Expr> {
+    let reg = Reg(0);
+    let mut exprs = protocol(TCP);
+    exprs.extend([
+        load(Header::Transport, TCP_FLAGS_OFFSET, 1, reg),
+        Expr::Mask {
+            reg,
+            mask: vec![SYN],
+        },
+        equal(reg, &[SYN]),
+        Expr::RouteMss { to: reg },
+        Expr::ToNetworkOrder { reg },
+        Expr::LimitMss { from: reg },
+    ]);
+    exprs
 }
 
 /// Drops the node's own connections to containers. It reaches them through published ports, as for IPv4.

@@ -178,6 +178,18 @@ fn a_narrow_path_is_reported_to_the_container() {
 }
 
 #[test]
+fn a_container_asks_for_no_larger_segments_than_the_route_of_its_node_carries() {
+    run(|place| async {
+        let world = dual_stack(place).await;
+        let narrow = format!("ip route add {SERVER} via 2001:db8:1::1 mtu 1300");
+        world.on("node-1", &narrow).await;
+        let only_small = "nft 'table ip6 own { chain input { type filter hook input priority 0; tcp option maxseg size != 1240 drop; }; }'";
+        world.on("client", only_small).await;
+        assert_egress(&world).await;
+    });
+}
+
+#[test]
 fn the_node_keeps_its_advertised_route_and_follows_later_advertisements() {
     run(|place| async {
         let world = dual_stack(place).await;
