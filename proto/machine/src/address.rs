@@ -15,6 +15,8 @@ const LOCAL_BRIDGES: [&str; 7] = [
 ];
 /// The bridge name of a user-defined Docker network: this prefix and this many digits of the network ID.
 const DOCKER_NETWORK: (&str, usize) = ("br-", 12);
+/// Lists each IPv6 address with its device's index, its prefix length, its scope and its flags.
+const IPV6_ADDRESSES: &str = "/proc/thread-self/net/if_inet6";
 
 /// An address of this machine and the interface that has it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,12 +50,15 @@ pub fn preferred(all: &[Candidate]) -> Vec<&Candidate> {
     }
 }
 
-/// Returns the addresses that other machines may reach: those of interfaces that are up, except loopback and link-local
-/// ones.
+/// Returns the addresses that other machines may reach: those of interfaces that are up, except loopback, link-local
+/// and temporary ones.
 ///
 /// # Errors
 /// Fails if the interfaces cannot be listed.
 pub fn candidates() -> anyhow::Result<Vec<Candidate>> {
+    let listing = std::fs::read_to_string(IPV6_ADDRESSES).unwrap_or_default();
+    let temporary = temporary_addresses(&listing);
+
     let mut found = Vec::new();
     for interface in getifaddrs().context("cannot list the interfaces of this machine")? {
         let up = interface.flags.contains(InterfaceFlags::IFF_UP);
@@ -72,7 +77,7 @@ pub fn candidates() -> anyhow::Result<Vec<Candidate>> {
         };
         // skep's own bridges connect to containers, not to other machines.
         let ours = interface.interface_name.starts_with(OWN_PREFIX);
-        if !local && !ours {
+        if !local && !ours && !temporary.contains(&address) {
             found.push(Candidate {
                 interface: interface.interface_name,
                 address,
@@ -80,6 +85,18 @@ pub fn candidates() -> anyhow::Result<Vec<Candidate>> {
         }
     }
     Ok(found)
+}
+
+/// Returns the addresses of privacy extensions in the kernel's listing. They last for about a day.
+fn temporary_addresses(listing: &str) -> Vec<IpAddr> {
+    const TEMPORARY: u32 = 1;
+    let temporary = |line: &str| {
+        let mut fields = line.split_whitespace();
+        let address = u128::from_str_radix(fields.next()?, 16).ok()?;
+        let flags = u32::from_str_radix(fields.nth(3)?, 16).ok()?;
+        (flags & TEMPORARY != 0).then(|| Ipv6Addr::from_bits(address).into())
+    };
+    listing.lines().filter_map(temporary).collect()
 }
 
 /// Returns the address to advertise: the requested one, which may be a NAT gateway's, or without a request the only candidate,
