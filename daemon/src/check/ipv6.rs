@@ -4,6 +4,7 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs, UdpSocket};
 
 use skep_netd::firewall::{FIX_COMMAND, blocked_forwarding};
+use skep_netd::names::{EGRESS_BRIDGE, GATEWAY};
 
 use super::finding::Finding;
 use super::firewall::{self, Rules};
@@ -35,6 +36,14 @@ impl Connectivity {
             Self::Ipv6Only
         }
     }
+}
+
+/// Whether the daemon has given this machine's containers IPv6.
+pub(super) fn is_routed() -> bool {
+    [EGRESS_BRIDGE, GATEWAY].iter().any(|device| {
+        let path = format!("/proc/sys/net/ipv6/conf/{device}/disable_ipv6");
+        std::fs::read_to_string(path).is_ok_and(|value| value.trim() == "0")
+    })
 }
 
 /// Returns the local address of the route to `destination`.

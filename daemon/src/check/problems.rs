@@ -1,11 +1,14 @@
 //! The checks that a running daemon repeats, as the problems that it reports.
 
+use std::io;
 use std::path::Path;
 
-use skep_netd::firewall::blocked_forwarding;
+use skep_netd::firewall::{blocked_forwarding, input_filter};
+use skep_proto::firewall::InputFilter;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 
 use super::finding::State;
+use super::ipv6::{self, Connectivity};
 use super::machine::MIN_FREE_BYTES;
 use super::{firewall, incoming, overlay, syscalls};
 
@@ -27,10 +30,20 @@ pub(crate) fn changing(data_root: &Path, ports: Option<(u16, u16)>) -> HostProbl
     found.filter_map(|(kind, it)| Some((kind, it?))).collect()
 }
 
+/// Returns the ports that the firewall closes to this machine's clients.
+pub(crate) fn closed_ports() -> io::Result<InputFilter> {
+    input_filter(Connectivity::of_machine() == Connectivity::Ipv6Only)
+}
+
 fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {
     let asked = ports.map_or_else(Vec::new, |(control, data_path)| vec![control, data_path]);
     let rules = firewall::read_for_nodes(&asked).ok()?;
     let forwarding = blocked_forwarding(&firewall::read_for_containers().ok()?);
+    let forwarding = forwarding.or_else(|| {
+        // Containers get no IPv6 behind such a firewall. If it comes later, their connections hang.
+        let rules = ipv6::is_routed().then(|| firewall::read_ipv6(&[]));
+        blocked_forwarding(&rules?.ok()?)
+    });
     let forwarding = forwarding.map(|(found, _)| found);
     let incoming = ports.and_then(|(control, data_path)| {
         let (chain, found) = incoming::blocked(&rules, control, data_path)?;

@@ -39,7 +39,7 @@ impl FirewallWatch {
             return;
         }
         // Rules that cannot be read, as during a reload, leave what is known.
-        if let Ok(Ok(filter)) = spawn_blocking(skep_netd::firewall::input_filter).await {
+        if let Ok(Ok(filter)) = spawn_blocking(problems::closed_ports).await {
             self.filter = filter;
         }
         let rest = start.elapsed().saturating_mul(FIREWALL_REST);

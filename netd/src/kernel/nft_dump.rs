@@ -141,7 +141,7 @@ fn add_chain(ruleset: &mut Ruleset, chain: &Object) {
         let hook = number(chain.get(&[4, 1]));
         // Debian's default configuration has an empty forward chain. NFTA_CHAIN_USE counts the rules.
         let is_used = number(chain.get(&[6])).is_some_and(|rules| rules > 0);
-        ruleset.foreign_input |= input::is_filter(chain);
+        ruleset.foreign_input |= input::is_filter(chain, Family::Ip);
         ruleset.foreign_forwarding |=
             routes && is_used && hook.is_some_and(|hook| FORWARDING_HOOKS.contains(&hook));
     } else if let Some(table) = ruleset.tables.get_mut(&chain.family.1) {

@@ -76,6 +76,13 @@ fn tasks_containers_and_builds_use_the_ipv6_of_a_dual_stack_node() {
     for name in ["early", "published"] {
         assert_eq!(get(name).out, second, "{name}");
     }
+
+    let drops = "nft 'table ip6 own { chain forward { type filter hook forward priority 0; policy drop; }; }'";
+    cluster.shell("node-2", drops);
+    cluster.until("a later firewall is a problem", || {
+        let status = cluster.skep_output(ON, "status").out;
+        status.contains("blocks IPv6 egress")
+    });
 }
 
 /// Installs and enables Debian's ufw in the node's own mount namespace.

@@ -22,8 +22,9 @@ const LEGACY: &str = "/proc/net/ip_tables_names";
 const INPUT_HOOK: u32 = 1;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
-/// NFPROTO_IPV4.
+/// NFPROTO_IPV4 and NFPROTO_IPV6.
 const IPV4: u8 = 2;
+const IPV6: u8 = 10;
 /// The bit of `ct state new`.
 const NEW: u32 = 8;
 /// The numbers of the first data register, in both numberings.
@@ -39,33 +40,47 @@ fn drops_by_policy(chain: &Object) -> bool {
     number(chain.get(&[5])) == Some(0)
 }
 
-/// Whether a chain of another program may drop incoming IPv4 packets. NFTA_CHAIN_USE counts its rules.
-pub(super) fn is_filter(chain: &Object) -> bool {
-    matches!(chain.family.1, Family::Ip | Family::Inet)
+/// Whether a chain of another program may drop incoming packets of a family. NFTA_CHAIN_USE counts its rules.
+pub(super) fn is_filter(chain: &Object, family: Family) -> bool {
+    [family, Family::Inet].contains(&chain.family.1)
         && !chain.text(1).starts_with(TABLE)
         && number(chain.get(&[4, 1])) == Some(INPUT_HOOK)
         && (drops_by_policy(chain) || number(chain.get(&[6])).is_some_and(|rules| rules > 0))
 }
 
-/// Returns the ports that the nftables rules of this network namespace close.
+/// Returns the ports that the nftables rules of this network namespace close to IPv4 clients. If `is_ipv6_only`, the
+/// blocked ports are those for IPv6 clients.
 ///
 /// # Errors
 /// Fails if the rules cannot be read.
-pub fn input_filter() -> io::Result<InputFilter> {
+pub fn input_filter(is_ipv6_only: bool) -> io::Result<InputFilter> {
     let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
 
-    let mut filter = InputFilter::default();
     let chains = dump(&socket, GET_CHAIN, ANY_FAMILY, &[])?;
-    for base in chains.iter().filter(|chain| is_filter(chain)) {
+    let mut filter = filter_of(&socket, &chains, Family::Ip)?;
+    // The restricted ports stay: only IPv4 clients, as on a private network, can get past the input rules.
+    if is_ipv6_only {
+        let ipv6 = filter_of(&socket, &chains, Family::Ip6)?;
+        filter.program = ipv6.program;
+        filter.tcp.blocked = ipv6.tcp.blocked;
+        filter.udp.blocked = ipv6.udp.blocked;
+    }
+    Ok(filter)
+}
+
+fn filter_of(socket: &Socket, chains: &[Object], family: Family) -> io::Result<InputFilter> {
+    let mut filter = InputFilter::default();
+    for base in chains.iter().filter(|chain| is_filter(chain, family)) {
         let mut table = ForeignTable {
-            socket: &socket,
+            socket,
+            version: if family == Family::Ip6 { IPV6 } else { IPV4 },
             family: base.family.0,
             name: base.text(1),
             sets: BTreeMap::new(),
         };
-        let rules = dump(&socket, GET_RULE, table.family, &[text(1, &table.name)])?;
+        let rules = dump(socket, GET_RULE, table.family, &[text(1, &table.name)])?;
         let mut blocks_more = false;
         for (protocol, all) in [(TCP, &mut filter.tcp), (UDP, &mut filter.udp)] {
             let chains = table.chains(&rules, protocol)?;
@@ -75,7 +90,7 @@ pub fn input_filter() -> io::Result<InputFilter> {
             all.restricted = all.restricted.union(&own.restricted);
         }
         if blocks_more {
-            filter.program = program(base, &chains);
+            filter.program = program(base, chains);
         }
     }
     Ok(filter)
@@ -86,9 +101,10 @@ fn program(base: &Object, chains: &[Object]) -> FirewallProgram {
     let has_ufw = || chains.iter().any(|chain| chain.text(3) == "ufw-user-input");
     match (table.as_str(), name.as_str(), base.family.1) {
         ("firewalld", ..) => FirewallProgram::Firewalld,
-        ("filter", "INPUT", Family::Ip) if has_ufw() => FirewallProgram::Ufw,
+        ("filter", "INPUT", Family::Ip | Family::Ip6) if has_ufw() => FirewallProgram::Ufw,
         ("filter", "INPUT", Family::Ip) => FirewallProgram::Iptables,
         (.., Family::Ip) => FirewallProgram::Nftables(format!("ip {table} {name}")),
+        (.., Family::Ip6) => FirewallProgram::Nftables(format!("ip6 {table} {name}")),
         _ => FirewallProgram::Nftables(format!("inet {table} {name}")),
     }
 }
@@ -146,14 +162,16 @@ impl Tests {
         }
     }
 
-    fn load(&mut self, name: &str, data: &[u8], protocol: u8) {
+    fn load(&mut self, name: &str, data: &[u8], version: u8, protocol: u8) {
         let field = |kind| number(find(data, &[kind]));
+        let protocol_offset = if version == IPV6 { 6 } else { 9 };
         let loaded = match (name, field(2), field(3), field(4)) {
             ("payload", Some(2), Some(2), Some(2)) => Loaded::Port,
-            ("payload", Some(1), Some(9), Some(1)) | ("meta", Some(16), ..) => {
+            ("payload", Some(1), Some(offset), Some(1)) if offset == protocol_offset => {
                 Loaded::Known(vec![protocol])
             }
-            ("meta", Some(15), ..) => Loaded::Known(vec![IPV4]),
+            ("meta", Some(16), ..) => Loaded::Known(vec![protocol]),
+            ("meta", Some(15), ..) => Loaded::Known(vec![version]),
             ("ct", Some(0), ..) => Loaded::Known(NEW.to_ne_bytes().to_vec()),
             _ => Loaded::Unknown,
         };
@@ -273,6 +291,8 @@ fn port_ranges(elements: &[Element]) -> Vec<((u16, u16), &Element)> {
 
 struct ForeignTable<'a> {
     socket: &'a Socket,
+    /// The IP version of the clients.
+    version: u8,
     family: u8,
     name: String,
     /// Only those that have been needed. A list of banned addresses may be long, and is not.
@@ -300,7 +320,9 @@ impl ForeignTable<'_> {
             let name = text_of(find(expression, &[1]));
             let data = find(expression, &[2]).unwrap_or_default();
             match name.as_str() {
-                "payload" | "meta" | "ct" | "fib" => tests.load(&name, data, protocol),
+                "payload" | "meta" | "ct" | "fib" => {
+                    tests.load(&name, data, self.version, protocol)
+                }
                 "bitwise" => tests.mask(data),
                 "cmp" => tests.compare(data),
                 "range" => tests.range(data),
@@ -410,9 +432,9 @@ mod tests {
     use super::*;
 
     /// Returns for the TCP ports 1 to 6 whether the rules of an input chain block, restrict or open them.
-    fn verdicts(rules: &str) -> String {
+    fn verdicts(family: &str, is_ipv6_only: bool, rules: &str) -> String {
         let ruleset = format!(
-            "table inet fw {{
+            "table {family} fw {{
                  chain web {{ tcp dport 2 accept; }}
                  chain input {{ type filter hook input priority 0; {rules}; }}
              }}"
@@ -420,7 +442,7 @@ mod tests {
         let read = move || {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
             assert!(Command::new("nft").arg(ruleset).status().unwrap().success());
-            input_filter().unwrap().tcp
+            input_filter(is_ipv6_only).unwrap().tcp
         };
         let closed = std::thread::spawn(read).join().unwrap();
         let letter = |port| match (
@@ -474,7 +496,26 @@ mod tests {
                 "..b...",
             ),
         ] {
-            assert_eq!(verdicts(rules), expected, "{rules}");
+            assert_eq!(verdicts("inet", false, rules), expected, "{rules}");
+        }
+    }
+
+    #[test]
+    fn the_ipv6_rules_block_the_ports_of_a_node_without_ipv4() {
+        let by_version =
+            "policy drop; meta nfproto ipv6 tcp dport 1 accept; meta nfproto ipv4 jump web";
+        for (family, is_ipv6_only, rules, expected) in [
+            ("ip6", false, "policy drop; jump web", "......"),
+            ("ip6", true, "policy drop; jump web", "b.bbbb"),
+            ("ip6", true, "ip6 nexthdr tcp drop", "bbbbbb"),
+            ("ip", true, "policy drop; jump web", "r.rrrr"),
+            ("inet", true, by_version, "rbbbbb"),
+        ] {
+            assert_eq!(
+                verdicts(family, is_ipv6_only, rules),
+                expected,
+                "{family} {rules}"
+            );
         }
     }
 }

@@ -13,7 +13,8 @@ use skep_harness::registry::{Kind, Registry};
 use super::{CLIENT, Servers, bare_servers};
 
 const NODES: usize = 2;
-/// The web server of [`ipv6::advertise`], by a name that only the resolver knows.
+/// The web server of [`ipv6::advertise`], by a name that only the resolver knows. It also has an IPv4 address, and busybox
+/// would try only that.
 const WGET: &str = "/bin/busybox wget -q -O - http://web.test:8000/";
 
 /// Leaves the machines only their IPv6 addresses, under the same names.
@@ -54,8 +55,10 @@ fn start_ca(servers: &Servers, shop: Ipv6Addr) {
     );
     servers.run(CLIENT, &start);
     let record = json!({"host": "shop.test", "addresses": [shop]});
+    let unreachable = json!({"host": "web.test", "addresses": ["198.51.100.9"]});
     let prepare = format!(
         "curl -fsS --noproxy '*' --cacert /run/ca.pem https://ca.test:15000/roots/0 -o /run/root.pem
+        curl -fsS --noproxy '*' -d '{unreachable}' http://localhost:8055/add-a
         curl -fsS --noproxy '*' -d '{record}' http://localhost:8055/add-aaaa"
     );
     servers.0.until("the CA and the resolver listen", || {
@@ -77,6 +80,18 @@ fn firewall_is_checked(servers: &Servers) {
     }
 }
 
+/// The bootstrap must not take it for a second address of the node. Connections keep coming from the other one.
+fn add_temporary_address(servers: &Servers) {
+    servers.run(
+        "node-1",
+        "echo 1 >/proc/sys/net/ipv6/conf/eth0/use_tempaddr",
+    );
+    servers.0.until("the node has a temporary address", || {
+        let shown = servers.run("node-1", "ip -6 address show dev eth0 temporary");
+        !shown.is_empty()
+    });
+}
+
 #[test]
 #[ignore = "slow tier"]
 fn servers_without_ipv4_are_bootstrapped_and_pull_build_get_certificates_and_serve() {
@@ -93,6 +108,7 @@ fn servers_without_ipv4_are_bootstrapped_and_pull_build_get_certificates_and_ser
     registry.start(cluster);
 
     firewall_is_checked(&servers);
+    add_temporary_address(&servers);
     // The addresses are public, so traffic is encrypted where the kernel can do that.
     let encrypt = skep_netd::kernel::has_wireguard();
     let bootstrap = format!("skep swarm bootstrap --managers 1 --encrypt={encrypt} node-1 node-2");
@@ -135,4 +151,11 @@ END
     servers.says(CLIENT, &format!("skep task exec shop {WGET}"), &first);
     let overlay = "skep task exec pulled /bin/busybox wget -q -O - http://shop/";
     servers.says(CLIENT, overlay, &first);
+
+    let closes = "nft 'table ip6 own { chain input { type filter hook input priority 0; tcp dport 8080 drop; }; }'";
+    servers.run("node-2", closes);
+    cluster.until("the blocked port is a problem", || {
+        let status = servers.attempt(CLIENT, "skep status").out;
+        status.contains("nft insert rule ip6 own input tcp dport 8080 accept")
+    });
 }
