@@ -69,15 +69,13 @@ impl Interceptor for CallAuth {
 /// Returns the command that does the work of a node's method through any manager.
 fn cluster_command(path: &str) -> Option<&'static str> {
     Some(match path.rsplit('.').next()?.split_once('/')? {
-        ("Containers", "Exec") | ("Standalone", "Attach") => "task exec",
-        ("Containers", "Logs") => "service logs",
+        ("Standalone", "Attach") => "task exec",
         ("Containers", "Stats") => "service stats",
         ("Containers", "List") => "service ps",
         ("Containers", "Inspect") => "task inspect",
         ("Containers", "Top") => "task debug",
         ("ContainerFiles", _) => "task cp",
         ("Standalone", "Create") => "service run, or skep task debug",
-        ("Standalone", "Restart") => "service update --force",
         ("Standalone", "Start" | "Stop") => "service scale",
         ("Volumes", "ListVolumes") => "volume ls --cluster",
         _ => return None,

@@ -60,7 +60,7 @@ fn production_takes_the_images_of_staging_and_nothing_more_of_it() {
     for command in [
         "service inspect staging_web",
         "stack rollback --plan staging",
-        "stack rm staging",
+        "service rm staging_web",
         "logs staging_web",
         "job run staging_report",
     ] {

@@ -33,6 +33,8 @@ pub(crate) struct Client {
     ssh: Option<Ssh>,
     /// It reaches another manager than the host of its context.
     is_substitute: bool,
+    /// It has a token, which reaches the cluster and no single node.
+    is_remote: bool,
     /// The SSH context that it is connected through.
     context: Option<String>,
     /// Once it is set, SSH does not reconnect to a daemon of another cluster.
@@ -53,7 +55,9 @@ impl Client {
         if let Some(destination) = options.ssh()? {
             return Box::pin(ssh::connect(options, destination, scope)).await;
         }
-        let api = match options.reach()? {
+        let target = options.reach()?;
+        let is_remote = matches!(target, Target::Outside(..));
+        let api = match target {
             Target::Socket(path) => {
                 let client = ApiClient::local(&path).await.map_err(access::with_advice);
                 match (&options.token, &options.host) {
@@ -71,6 +75,7 @@ impl Client {
             api,
             ssh: None,
             cluster: Arc::default(),
+            is_remote,
             is_substitute: false,
             context: None,
         })
@@ -85,6 +90,7 @@ impl Client {
             api: ApiClient::new(Channels::to_daemon(channel)),
             ssh: Some(ssh.clone()),
             cluster,
+            is_remote: false,
             is_substitute: false,
             context: None,
         })
@@ -98,6 +104,11 @@ impl Client {
     /// Whether it reaches another manager than the host of its context.
     pub(crate) fn is_substitute(&self) -> bool {
         self.is_substitute
+    }
+
+    /// Whether it has a token, which reaches the cluster and no single node.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.is_remote
     }
 
     /// Lets its context follow the daemon into the cluster that it has just created or joined.

@@ -65,15 +65,17 @@ pub(crate) async fn run(client: &Client, command: ContainerCommand) -> anyhow::R
 
 /// Whether each reference names a service or a task, and no container of this node.
 async fn are_in_cluster(client: &Client, references: &[String]) -> bool {
+    if client.is_remote() {
+        return true;
+    }
+
     let client = client.once();
     for reference in references {
         let container = wire::InspectContainerRequest {
             reference: reference.clone(),
         };
-        // A token reaches no containers.
         let found = client.call(rpc::INSPECT_CONTAINER, &container).await;
-        if !found.is_err_and(|error| matches!(error.code, Code::NotFound | Code::PermissionDenied))
-        {
+        if !found.is_err_and(|error| error.code == Code::NotFound) {
             return false;
         }
 

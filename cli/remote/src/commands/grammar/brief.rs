@@ -108,7 +108,7 @@ mod tests {
         }
         let children = command
             .get_subcommands()
-            .filter(|child| path.is_empty() || !child.is_hide_set());
+            .filter(|child| !child.is_hide_set() || path.is_empty() && !child.has_subcommands());
         children
             .flat_map(|child| leaves(child, &format!("{path} {}", child.get_name())))
             .collect()

@@ -15,6 +15,7 @@ const ARGUMENTS: [&str; 17] = [
     "--token a a",
     "a --to a",
     "a --empty",
+    "a --expires 1h",
     "--repository a --password-file a",
     "a -- a",
     "a --host tcp://a --token a",
