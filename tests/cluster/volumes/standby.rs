@@ -2,12 +2,15 @@
 //!
 //! A client beside each database inserts numbered rows, and appends each committed one to `$OUT/committed` as `ID|TASK|TIME`.
 
+mod phases;
+
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
-use skep_harness::cluster::Cluster;
+use skep_harness::cluster::{Cluster, node};
 use skep_harness::{packages, programs};
 use tempfile::TempDir;
 
@@ -37,7 +40,8 @@ fi
 insert="insert into kept (task, at) values ('$TASK', extract(epoch from clock_timestamp()) * 1000) returning *;"
 while :; do while echo "$insert"; do sleep 0.01; done | psql -Atq >>$OUT/committed 2>/dev/null || sleep 0.05; done &
 exec postgres -c listen_addresses= -c unix_socket_directories=/tmp -c jit=off -c shared_buffers=8MB"#,
-    rows: "/usr/lib/postgresql/15/bin/psql -h /tmp -Atc 'select * from kept'",
+    rows: r#"/usr/lib/postgresql/15/bin/psql -h /tmp -Atqc "create extension if not exists amcheck;
+select bt_index_parent_check('kept_pkey', heapallindexed => true); select * from kept""#,
 };
 
 const SQLITE: Database = Database {
@@ -57,6 +61,10 @@ struct Scene {
     database: &'static Database,
     nodes: usize,
     out: TempDir,
+    /// The manager that runs the commands.
+    manager: Cell<&'static str>,
+    /// The rows that promotions have given up.
+    lost: RefCell<BTreeSet<String>>,
 }
 
 fn now_ms() -> u64 {
@@ -65,15 +73,18 @@ fn now_ms() -> u64 {
 }
 
 impl Scene {
-    /// Starts the database on node-2, with its standby copy on node-3. Any other worker is paused.
+    /// Starts the database on the first worker, with its standby copy on the second. Any other worker is paused.
     fn new(cluster: Cluster, database: &'static Database, flags: &str) -> Self {
         let scene = Self {
             nodes: cluster.ready(),
             cluster,
             database,
             out: reports(),
+            manager: Cell::new(MANAGER),
+            lost: RefCell::default(),
         };
-        for worker in 3..=scene.nodes {
+        let managers = scene.ok("node ls -q --filter role=manager").lines().count();
+        for worker in managers + 2..=scene.nodes {
             scene.ok(&format!("node update --availability pause node-{worker}"));
         }
         let create = format!(
@@ -84,19 +95,22 @@ impl Scene {
         );
         let create = Vec::from_iter(create.split_whitespace().chain([database.start]));
         scene.cluster.skep(MANAGER, &create);
-        scene.commits_on("node-2");
+        scene.commits_on(&node(managers + 1));
 
         scene.status_says("no other node is active");
-        scene.ok("node update --availability active node-3");
+        scene.ok(&format!(
+            "node update --availability active {}",
+            node(managers + 2)
+        ));
         scene
     }
 
     fn ok(&self, line: &str) -> String {
-        self.cluster.skep_ok(MANAGER, line)
+        self.cluster.skep_ok(self.manager.get(), line)
     }
 
     fn fails(&self, line: &str, expected: &str) {
-        let output = self.cluster.skep_output(MANAGER, line);
+        let output = self.cluster.skep_output(self.manager.get(), line);
         assert!(
             output.code != 0 && output.err.contains(expected),
             "{output:?}"
@@ -105,7 +119,9 @@ impl Scene {
 
     fn status_says(&self, text: &str) {
         self.cluster.until(&format!("status says: {text}"), || {
-            let status = self.cluster.skep_output(MANAGER, "status --format json");
+            let status = self
+                .cluster
+                .skep_output(self.manager.get(), "status --format json");
             status.out.contains(text)
         });
     }
@@ -117,7 +133,7 @@ impl Scene {
     fn commits_on(&self, node: &str) {
         let mut task = String::new();
         self.cluster.until(&format!("it runs on {node}"), || {
-            let running = self.cluster.running(MANAGER, "db");
+            let running = self.cluster.running(self.manager.get(), "db");
             let found = running.iter().find(|task| task["node"] == node);
             found
                 .inspect(|found| task = found["id"].as_str().unwrap().to_owned())
@@ -136,7 +152,7 @@ impl Scene {
     fn copy(&self, node: &str, status: &str) -> Option<Value> {
         let copies = self
             .cluster
-            .try_list(MANAGER, &["volume", "ls", "--cluster"])?;
+            .try_list(self.manager.get(), &["volume", "ls", "--cluster"])?;
         let is_it = |copy: &Value| {
             copy["name"] == "rows" && copy["node"] == node && copy["status"] == status
         };
@@ -158,15 +174,15 @@ impl Scene {
             });
     }
 
-    /// Returns the committed rows that the database lacks.
+    /// Returns the committed rows that the database lacks, and no earlier promotion has given up.
     fn missing(&self) -> Vec<String> {
         let mut committed = self.committed();
         // The client may be writing the last line.
         committed.pop();
         let select = ["task", "exec", "db", "sh", "-c", self.database.rows];
-        let rows = self.cluster.skep(MANAGER, &select);
+        let rows = self.cluster.skep(self.manager.get(), &select);
         let rows = BTreeSet::from_iter(rows.lines());
-        committed.retain(|row| !rows.contains(row.as_str()));
+        committed.retain(|row| !rows.contains(row.as_str()) && !self.lost.borrow().contains(row));
         committed
     }
 
@@ -186,6 +202,7 @@ impl Scene {
             let at: u64 = field(second, 2).parse().unwrap();
             assert!(at >= captured_ms, "{second} is from before {captured_ms}");
         }
+        self.lost.borrow_mut().extend(missing.iter().cloned());
         missing
     }
 
@@ -196,16 +213,27 @@ impl Scene {
     }
 }
 
-fn postgres(workers: usize) -> Scene {
-    let cluster = Cluster::up(SKEP, 1, workers);
+fn postgres(managers: usize, flags: &str) -> Scene {
+    let cluster = Cluster::up(SKEP, managers, 2);
     load_image(&cluster, &programs::postgres());
-    Scene::new(cluster, &POSTGRES, "--mount source=wal,target=/tmp")
+    Scene::new(
+        cluster,
+        &POSTGRES,
+        &format!("--mount source=wal,target=/tmp {flags}"),
+    )
+}
+
+fn load_sqlite(cluster: &Cluster) {
+    let archive = tempfile::NamedTempFile::new_in(packages::cache()).unwrap();
+    let image = image(SQLITE.image, &["sqlite3", "dash", "coreutils"]);
+    fs::write(&archive, image).unwrap();
+    load_image(cluster, archive.path());
 }
 
 #[test]
 #[ignore = "slow tier"]
 fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
-    let scene = postgres(2);
+    let scene = postgres(1, "");
     let lab = &scene.cluster.lab;
     scene.refreshes("node-3");
     scene.fails("volume promote rows", "skep volume move rows");
@@ -261,7 +289,7 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
         "{promoted:?}"
     );
     scene.commits_on("node-3");
-    let lost = scene.lacks_only_rows_after(captured_ms);
+    scene.lacks_only_rows_after(captured_ms);
 
     // The old copy stays beside the new standby copy.
     scene.restart("node-2");
@@ -271,7 +299,7 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
         .cluster
         .skep_ok("node-2", "volume prune --all --force");
     assert_eq!(scene.cluster.skep_ok("node-2", "container ls -q"), "");
-    assert_eq!(scene.missing(), lost);
+    assert_eq!(scene.missing(), [""; 0]);
 
     // A promotion back renames it.
     lab.kill("node-3").unwrap();
@@ -285,7 +313,7 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
 #[test]
 #[ignore = "slow tier"]
 fn postgres_keeps_every_row_through_planned_switches() {
-    let scene = postgres(2);
+    let scene = postgres(1, "");
     scene.refreshes("node-3");
     scene.refreshes("node-3");
     let plan = scene.ok("node drain --plan node-2");
@@ -344,13 +372,7 @@ fn sqlite_on_xfs_leaves_a_full_standby_node_and_fails_over_by_itself() {
         mount_disk(&cluster, files.path(), node, kind, size);
     }
     cluster.until("all nodes are up", || cluster.ready() == 4);
-    let archive = files.path().join("sqlite.tar");
-    fs::write(
-        &archive,
-        image(SQLITE.image, &["sqlite3", "dash", "coreutils"]),
-    )
-    .unwrap();
-    load_image(&cluster, &archive);
+    load_sqlite(&cluster);
 
     let scene = Scene::new(
         cluster,
