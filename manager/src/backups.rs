@@ -27,11 +27,10 @@ use skep_proto::time::WallTime;
 
 use crate::decision::{
     BackupCall, BackupOutput, Call, CallId, Decisions, ErrorKind, Observations, Output, Progress,
-    entry_with_operations,
 };
 use crate::plan::level;
-use crate::state::State;
 use crate::state::backups::{Edit, Maintenance, Phase, Timer};
+use crate::state::{Entry, State};
 
 /// The name of this step in its proposals.
 const STEP: &str = "backups";
@@ -171,7 +170,7 @@ fn maintain(state: &State, observed: &Observations, decisions: &mut Decisions) -
         pruned,
         error,
     }));
-    decisions.propose(STEP, entry_with_operations(vec![done.into()]));
+    decisions.propose(STEP, Entry::new(vec![done.into()]));
     true
 }
 

@@ -13,9 +13,9 @@ use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::unit::duration_text;
 
-use crate::decision::{Decisions, Observations, entry_with_operations};
+use crate::decision::{Decisions, Observations};
 use crate::plan::cron as tasks;
-use crate::state::{Job, Operation, Run, RunStatus, State};
+use crate::state::{Change, Entry, Job, Run, RunStatus, State};
 
 /// Finished runs in a record, and skipped ones besides those.
 const RUNS_KEPT: usize = 20;
@@ -32,9 +32,9 @@ const MAX_MESSAGE_BYTES: usize = 400;
 
 /// Starts and ends the runs that are due. It visits no idle job.
 pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Decisions) {
-    let operations = advance(state, (observed.now, observed.wall));
-    if !operations.is_empty() {
-        decisions.propose("scheduled jobs", entry_with_operations(operations));
+    let changes = advance(state, (observed.now, observed.wall));
+    if !changes.is_empty() {
+        decisions.propose("scheduled jobs", Entry::new(changes));
     }
 
     if let Some(at) = state.next_job_time(observed.wall) {
@@ -53,7 +53,7 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
 }
 
 /// Returns the changes to records that are due, or as many as fit in one entry.
-pub fn advance(state: &State, now: (ClusterTime, WallTime)) -> Vec<Operation> {
+pub fn advance(state: &State, now: (ClusterTime, WallTime)) -> Vec<Change> {
     let changed = state.jobs_to_examine(now.1).into_iter().filter_map(|id| {
         let mut edit = JobEdit::of(state, state.service(id)?, now).ok()?;
         edit.follow_schedule();
@@ -71,7 +71,7 @@ pub fn start(
     service: &Service,
     request: RequestId,
     now: (ClusterTime, WallTime),
-) -> Result<Option<Operation>, String> {
+) -> Result<Option<Change>, String> {
     let mut edit = JobEdit::of(state, service, now)?;
     let name = &service.spec.name;
     edit.admit().map_err(|reason| {
@@ -93,7 +93,7 @@ pub fn suspend(
     service: &Service,
     suspended: bool,
     now: (ClusterTime, WallTime),
-) -> Result<Option<Operation>, String> {
+) -> Result<Option<Change>, String> {
     let mut edit = JobEdit::of(state, service, now)?;
     if edit.job.suspended != suspended {
         edit.job.suspended = suspended;
@@ -347,7 +347,7 @@ impl<'a> JobEdit<'a> {
     }
 
     /// Returns `None` if nothing has changed.
-    fn finish(mut self) -> Option<Operation> {
+    fn finish(mut self) -> Option<Change> {
         self.start_queued();
         for (skipped, kept) in [(true, SKIPS_KEPT), (false, RUNS_KEPT)] {
             let alike = self
@@ -366,7 +366,7 @@ impl<'a> JobEdit<'a> {
         }
         let id = self.service.id;
         let has_changed = self.state.job(id).is_none_or(|old| **old != self.job);
-        has_changed.then(|| Operation::PutJob(id, Arc::new(self.job)))
+        has_changed.then(|| Change::PutJob(id, Arc::new(self.job)))
     }
 }
 

@@ -22,7 +22,7 @@ use crate::plan::routes::ProxyReports;
 use crate::plan::routes::dns::DnsReport;
 use crate::plan::stop::Conditions;
 use crate::plan::{Inputs, LastHeard, Liveness, Plan, PullProgress, Pulls, UnresponsiveNodes};
-use crate::state::{Change, Entry, LogEntry, Operation, Problem};
+use crate::state::{Entry, Problem};
 pub use backup::{BackupCall, BackupOutput};
 pub use call::{
     Call, CallError, CallId, CopyReports, ErrorKind, MoveStep, OrderError, Output, RecordTarget,
@@ -143,7 +143,7 @@ pub struct Proposal {
     /// Who learns of the outcome.
     pub source: Source,
     /// They are committed in this order, until one is refused.
-    pub entries: Vec<LogEntry>,
+    pub entries: Vec<Entry>,
 }
 
 /// What a proposal comes from.
@@ -160,7 +160,6 @@ pub enum Source {
 pub(crate) struct Decisions {
     /// The changes of tasks, and of what they need.
     pub(crate) plan: Plan,
-    pub(crate) plan_operations: Vec<Operation>,
     pub(crate) proposals: Vec<Proposal>,
     /// The calls that should be running. The runner cancels all others and forgets their results.
     pub(crate) calls: BTreeMap<CallId, Call>,
@@ -175,7 +174,7 @@ impl Decisions {
         self.calls.insert(call.id(), call);
     }
 
-    pub(crate) fn propose(&mut self, step: &'static str, entry: LogEntry) {
+    pub(crate) fn propose(&mut self, step: &'static str, entry: Entry) {
         self.proposals.push(Proposal {
             source: Source::Step(step),
             entries: vec![entry],
@@ -183,7 +182,7 @@ impl Decisions {
     }
 
     /// Commits what follows from the output of a call. If one of the entries is stale, the step gets the output again.
-    pub(crate) fn record(&mut self, call: CallId, entries: Vec<LogEntry>) {
+    pub(crate) fn record(&mut self, call: CallId, entries: Vec<Entry>) {
         if entries.is_empty() {
             self.handled.push((call, Ok(())));
         } else {
@@ -206,15 +205,4 @@ impl Decisions {
         let millis = at.unix_millis().saturating_sub(observed.wall.unix_millis());
         self.wake(observed.now.after(Duration::from_millis(millis)));
     }
-}
-
-pub(crate) fn entry_with_change(change: Change) -> LogEntry {
-    LogEntry::from(Entry {
-        changes: vec![change],
-        ..Entry::default()
-    })
-}
-
-pub(crate) fn entry_with_operations(operations: Vec<Operation>) -> LogEntry {
-    LogEntry::new(Entry::default(), operations)
 }

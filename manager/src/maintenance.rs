@@ -15,10 +15,10 @@ use std::time::Duration;
 use skep_proto::service::TaskMove;
 use skep_proto::time::ClusterTime;
 
-use crate::decision::{Decisions, Observations, entry_with_operations};
+use crate::decision::{Decisions, Observations};
 use crate::plan::costs::{self, Cost, Effect, Facts, Kind};
 use crate::plan::{SessionState, rebalance};
-use crate::state::{Entry, LogEntry, Operation, State, Turn, TurnPhase};
+use crate::state::{Change, Entry, State, Turn, TurnPhase};
 
 /// Nothing wakes the leader when a voter comes or goes, so open turns are examined at this interval.
 const INTERVAL: Duration = Duration::from_millis(250);
@@ -72,8 +72,8 @@ pub(crate) fn decide(
     }
 }
 
-fn put(turn: Turn) -> LogEntry {
-    entry_with_operations(vec![Operation::PutTurn(Arc::new(turn))])
+fn put(turn: Turn) -> Entry {
+    Entry::new(vec![Change::PutTurn(Arc::new(turn))])
 }
 
 /// Returns a turn at the start of a phase.
@@ -140,7 +140,7 @@ impl Step<'_> {
         costs
     }
 
-    fn prepare(&self) -> Option<LogEntry> {
+    fn prepare(&self) -> Option<Entry> {
         let turn = self.turn;
         let now = self.observed.now;
         let is_late = now >= turn.deadline;
@@ -184,7 +184,7 @@ impl Step<'_> {
         }
     }
 
-    fn fail(&self, summary: &str, obstacles: &[Cost]) -> LogEntry {
+    fn fail(&self, summary: &str, obstacles: &[Cost]) -> Entry {
         let mut error = summary.to_owned();
         for cost in obstacles.iter().take(MAX_REASONS) {
             error.push_str("\n  ");
@@ -200,20 +200,15 @@ impl Step<'_> {
         put(ended(self.turn, Some(error)))
     }
 
-    fn start_move(&self, planned: TaskMove) -> Option<LogEntry> {
+    fn start_move(&self, planned: TaskMove) -> Option<Entry> {
         let service = self.state.service(self.state.task(planned.task)?.service)?;
         let mut turn = self.turn.clone();
         turn.moves.insert(service.id, planned.task);
 
-        let entry = Entry {
-            atomic: true,
-            changes: vec![rebalance::start(service, vec![planned], self.observed.now)],
-            ..Entry::default()
-        };
-        Some(LogEntry::new(
-            entry,
-            vec![Operation::PutTurn(Arc::new(turn))],
-        ))
+        Some(Entry::atomic(vec![
+            rebalance::start(service, vec![planned], self.observed.now),
+            Change::PutTurn(Arc::new(turn)),
+        ]))
     }
 
     fn grant(&self) -> Option<Turn> {

@@ -263,14 +263,8 @@ impl Manager {
                 .into_iter()
                 .map(|image| Change::PutImage(Arc::new(image))),
         );
-        let entry = Entry {
-            atomic: true,
-            changes,
-            ..Entry::default()
-        };
-        self.store
-            .propose_with(entry, vec![VolumeOperation::Enable(None).into()])
-            .await?;
+        changes.push(VolumeOperation::Enable(None).into());
+        self.store.propose(Entry::atomic(changes)).await?;
         Ok(())
     }
 

@@ -15,8 +15,7 @@ use crate::actor;
 use crate::metrics::{metrics, seconds_since};
 use crate::plan::{Voters, condition_after, level};
 use crate::raft::{Consensus, ProposeError, Published, ReadError, Voting};
-use crate::record::encode_log_entry;
-use crate::state::{Answer, Change, Entry, LogEntry, Operation, Outcome, State};
+use crate::state::{Answer, Change, Entry, Outcome, State};
 
 /// A handle to read the replicated state and propose changes. Cheap to clone.
 #[derive(Clone)]
@@ -114,23 +113,12 @@ impl RaftStore {
         &self,
         request: RequestId,
         response: Answer,
-        changes: Vec<Change>,
+        mut changes: Vec<Change>,
     ) -> Result<Outcome, ProposeError> {
-        self.command_with(request, response, changes, Vec::new())
-            .await
-    }
-
-    /// Like [`Self::command`], with operations after the changes.
-    pub(crate) async fn command_with(
-        &self,
-        request: RequestId,
-        response: Answer,
-        changes: Vec<Change>,
-        mut operations: Vec<Operation>,
-    ) -> Result<Outcome, ProposeError> {
-        for change in &changes {
-            operations.extend(self.peek(|state| condition_after(state, change)));
-        }
+        let conditions = changes
+            .iter()
+            .filter_map(|change| self.peek(|state| condition_after(state, change)));
+        changes.extend(Vec::from_iter(conditions));
         let entry = Entry {
             request: Some(request),
             answer: response,
@@ -139,7 +127,7 @@ impl RaftStore {
             changes,
             ..Entry::default()
         };
-        self.propose_with(entry, operations).await
+        self.propose(entry).await
     }
 
     /// Timestamps and proposes an entry.
@@ -147,27 +135,14 @@ impl RaftStore {
     /// # Errors
     /// Fails if the commit cannot be confirmed.
     pub async fn propose(&self, entry: Entry) -> Result<Outcome, ProposeError> {
-        self.propose_with(entry, Vec::new()).await
-    }
-
-    /// Like [`Self::propose`], with operations after the changes.
-    pub(crate) async fn propose_with(
-        &self,
-        entry: Entry,
-        operations: Vec<Operation>,
-    ) -> Result<Outcome, ProposeError> {
         // A manager of an old release would misread the entry. The level never falls, so the applied state will do.
         let checked = self.peek(level::check);
         checked.map_err(|pending| ProposeError::NotYet(pending.to_string()))?;
-        self.propose_unchecked(LogEntry::new(entry, operations))
-            .await
+        self.propose_unchecked(entry).await
     }
 
-    /// Like [`Self::propose_with`], also while the state waits for its upgrade. Only that upgrade may use it.
-    pub(crate) async fn propose_unchecked(
-        &self,
-        LogEntry { entry, operations }: LogEntry,
-    ) -> Result<Outcome, ProposeError> {
+    /// Like [`Self::propose`], also while the state waits for its upgrade. Only that upgrade may use it.
+    pub(crate) async fn propose_unchecked(&self, entry: Entry) -> Result<Outcome, ProposeError> {
         let entry = Entry {
             time: self.now(),
             wall: wall_time(),
@@ -175,8 +150,7 @@ impl RaftStore {
             ..entry
         };
         let begin = Instant::now();
-        let bytes = encode_log_entry(&LogEntry::new(entry, operations));
-        let proposed = self.consensus.propose_encoded(bytes.into()).await?;
+        let proposed = self.consensus.propose(&entry).await?;
         metrics().proposals.observe(seconds_since(begin));
         Ok(proposed.outcome)
     }

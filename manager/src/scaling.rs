@@ -8,9 +8,9 @@ use skep_proto::ids::ServiceId;
 use skep_proto::service::TaskMove;
 use skep_proto::time::ClusterTime;
 
-use crate::decision::{Call, CallId, Decisions, Observations, Output, entry_with_change};
+use crate::decision::{Call, CallId, Decisions, Observations, Output};
 use crate::plan::rebalance;
-use crate::state::{Change, State};
+use crate::state::{Change, Entry, State};
 use arrivals::Arrivals;
 use autoscale::{AUTHOR, Autoscaler};
 
@@ -52,8 +52,8 @@ fn autoscale(
         return;
     };
     for change in autoscaler.decide(state, usage, observed.now) {
-        let mut entry = entry_with_change(change);
-        AUTHOR.clone_into(&mut entry.entry.by);
+        let mut entry = Entry::new(vec![change]);
+        AUTHOR.clone_into(&mut entry.by);
         decisions.propose("autoscaler", entry);
     }
     // A sample must count only once. The next one repeats a decision that was lost.
@@ -107,7 +107,7 @@ fn rebalance_for_arrivals(
         let changes = moves
             .iter()
             .filter_map(|(service, moves)| start_rebalance(state, *service, moves, observed.now));
-        decisions.record(id, changes.map(entry_with_change).collect());
+        decisions.record(id, changes.map(Entry::from).collect());
     }
 }
 

@@ -25,7 +25,7 @@ use skep_proto::time::ClusterTime;
 use self::verdict::{Failure, Verdict};
 use crate::decision::{Decisions, Observations};
 use crate::state::stacks::{Phase, Release, StackRecord, Version};
-use crate::state::{Change, Entry, LogEntry, Operation, State};
+use crate::state::{Change, Entry, State};
 
 /// A client that is silent for this long has lost its turn. It tries as long to find a leader.
 const LEASE: Duration = Duration::from_secs(15);
@@ -54,7 +54,7 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    fn advance(&mut self, stack: &str) -> Option<LogEntry> {
+    fn advance(&mut self, stack: &str) -> Option<Entry> {
         let releases = self.state.releases(stack);
         let mut queue = releases
             .iter()
@@ -114,7 +114,7 @@ impl Pass<'_> {
         self.has_come(since.after(lease))
     }
 
-    fn start(&mut self, queued: &Release) -> Option<LogEntry> {
+    fn start(&mut self, queued: &Release) -> Option<Entry> {
         if migrations::running(self.state, queued).is_some() {
             return None;
         }
@@ -151,7 +151,7 @@ impl Pass<'_> {
         release.number = last.map_or(0, |last| last.number).saturating_add(1);
 
         let mut entry = entry(release, Vec::new());
-        entry.operations.extend(baseline.map(put));
+        entry.changes.extend(baseline.map(put));
         Some(entry)
     }
 
@@ -180,7 +180,7 @@ impl Pass<'_> {
     }
 
     /// Records a failure at once: it may not last until the migrations have ended.
-    fn fail(&self, release: &Release, failure: Failure) -> LogEntry {
+    fn fail(&self, release: &Release, failure: Failure) -> Entry {
         let failed = Release {
             phase: Phase::Verifying,
             error: failure.text,
@@ -193,7 +193,7 @@ impl Pass<'_> {
     }
 
     /// Takes a release over from a client that is gone.
-    fn expire(&mut self, release: &Release, is_awaited: bool) -> Option<LogEntry> {
+    fn expire(&mut self, release: &Release, is_awaited: bool) -> Option<Entry> {
         let has_expired = self.is_silent(release, LEASE)
             && (is_awaited
                 || release.submitted
@@ -203,7 +203,7 @@ impl Pass<'_> {
         has_expired.then(|| entry(requests::unattended(self.state, release), Vec::new()))
     }
 
-    fn verify(&mut self, release: &Release, gives_way: bool) -> Option<LogEntry> {
+    fn verify(&mut self, release: &Release, gives_way: bool) -> Option<Entry> {
         let verdict = match self.judge(release) {
             Verdict::Failed(failure) if release.error.is_empty() => {
                 return Some(self.fail(release, failure));
@@ -244,7 +244,7 @@ impl Pass<'_> {
         })
     }
 
-    fn succeed(&self, mut release: Release) -> LogEntry {
+    fn succeed(&self, mut release: Release) -> Entry {
         let left_over = release
             .before
             .keys()
@@ -276,7 +276,7 @@ impl Pass<'_> {
         changes
     }
 
-    fn close(&self, mut release: Release, phase: Phase, changes: Vec<Change>) -> LogEntry {
+    fn close(&self, mut release: Release, phase: Phase, changes: Vec<Change>) -> Entry {
         release.phase = phase;
         release.renewed = self.observed.now;
         release.before.clear();
@@ -286,22 +286,19 @@ impl Pass<'_> {
         }
 
         let deletions = history::trim(self.state, &release);
-        let mut entry = entry(release, changes);
-        entry.operations.extend(deletions);
-        entry
+        entry(release, changes).with(deletions)
     }
 }
 
-fn put(release: Release) -> Operation {
-    StackRecord::Release(Arc::new(release)).into_operation()
+fn put(release: Release) -> Change {
+    StackRecord::Release(Arc::new(release)).into_change()
 }
 
-fn entry(release: Release, changes: Vec<Change>) -> LogEntry {
-    let entry = Entry {
-        atomic: true,
-        by: release.spec.by.clone(),
-        changes,
-        ..Entry::default()
-    };
-    LogEntry::new(entry, vec![put(release)])
+fn entry(release: Release, mut changes: Vec<Change>) -> Entry {
+    let by = release.spec.by.clone();
+    changes.push(put(release));
+    Entry {
+        by,
+        ..Entry::atomic(changes)
+    }
 }

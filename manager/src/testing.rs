@@ -32,7 +32,7 @@ use crate::routes::ProxyReport;
 pub use crate::routes::calls::table::proxy_table;
 pub use crate::scaling::arrivals::Arrivals;
 pub use crate::scaling::autoscale::{Autoscaler, Usage};
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 pub use crate::volumes::calls::inspect_request;
 pub use crate::volumes::choice::{Choice, choose};
 pub use crate::volumes::requests::requests as volume_requests;
@@ -81,8 +81,8 @@ pub fn is_outdated(state: &State, task: &skep_proto::task::Task) -> bool {
         .is_some()
 }
 
-/// Returns the operation of `swarm update --encrypt`, unless that changes nothing or is refused.
-pub fn request_encryption(state: &State, enabled: bool) -> Option<Operation> {
+/// Returns the change of `swarm update --encrypt`, unless that changes nothing or is refused.
+pub fn request_encryption(state: &State, enabled: bool) -> Option<Change> {
     plan::encryption::request(state, enabled).ok()?
 }
 

@@ -7,8 +7,8 @@ use anyhow::ensure;
 use skep_harness::builders;
 use skep_manager::plan::{Ids, Liveness, SessionState};
 use skep_manager::raft::Replicated;
-use skep_manager::record::encode_log_entry;
-use skep_manager::state::{Change, Entry, LogEntry, State, VolumeOperation};
+use skep_manager::record::encode_entry;
+use skep_manager::state::{Change, Entry, State, VolumeOperation};
 use skep_manager::testing::{cron, plan};
 use skep_proto::constraint::{Constraint, Key};
 use skep_proto::ids::NodeId;
@@ -159,10 +159,7 @@ fn idle_schedules() -> anyhow::Result<Line> {
         let begin = Instant::now();
         let operations = cron::advance(&state.clone(), Default::default());
         times.extend(operations.is_empty().then(|| begin.elapsed()));
-        state.apply_log_entry(
-            state.applied() + 1,
-            &LogEntry::new(Entry::default(), operations),
-        );
+        state.apply(state.applied() + 1, &Entry::new(operations));
     }
     ensure!(
         state.jobs().filter(|(_, it)| it.next.is_some()).count() == 10_000,
@@ -223,11 +220,11 @@ impl Cluster {
     /// Records volumes, and has placed a service of 10,000 tasks.
     fn with_databases(nodes: u32, has_volumes: bool) -> anyhow::Result<Self> {
         let mut cluster = Self::new(nodes);
-        let enable = LogEntry::new(Entry::default(), vec![VolumeOperation::Enable(None).into()]);
+        let enable = Entry::new(vec![VolumeOperation::Enable(None).into()]);
         let index = cluster.state.applied() + 1;
         cluster
             .state
-            .apply_encoded(index, encode_log_entry(&enable).into())?;
+            .apply_encoded(index, encode_entry(&enable).into())?;
         ensure!(cluster.state.records_volumes(), "volumes are not recorded");
         let mut task = builders::task_spec();
         task.container.mounts.extend(has_volumes.then(|| Mount {

@@ -12,7 +12,7 @@ use std::path::Path;
 use prost::Message;
 use sha2::{Digest, Sha256};
 use skep_manager::raft::Replicated;
-use skep_manager::record::encode_log_entry;
+use skep_manager::record::encode_entry;
 use skep_manager::state::{Outcome, State};
 
 use crate::world::logs::Log;
@@ -52,7 +52,7 @@ impl RecordedLog {
     pub fn record(log: &Log) -> Self {
         let mut state = State::default();
         let steps = log.iter().map(|(index, entry)| {
-            let entry = encode_log_entry(entry);
+            let entry = encode_entry(entry);
             let outcome = apply(&mut state, *index, &entry);
             Step {
                 index: *index,

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use skep_harness::recorded_log::RecordedLog;
 use skep_manager::raft::Replicated;
-use skep_manager::record::{decode_log_entry, encode_log_entry};
-use skep_manager::state::{Operation, State, VolumeOperation};
+use skep_manager::record::{decode_entry, encode_entry};
+use skep_manager::state::{Change, State, VolumeOperation};
 
 fn recorded_logs() -> Vec<(PathBuf, RecordedLog)> {
     let mut logs = Vec::new();
@@ -42,7 +42,7 @@ fn recorded_logs_replay_to_the_states_of_their_release() {
                 assert!(loaded == state, "{}", path.display());
             }
             Err(step) => {
-                let entry = decode_log_entry(&step.entry).expect("an entry");
+                let entry = decode_entry(&step.entry).expect("an entry");
                 differences.push(format!("{} at {}: {entry:?}", path.display(), step.index));
             }
         }
@@ -70,11 +70,11 @@ fn recorded_entries_are_written_with_the_same_bytes() {
     let mut kinds = BTreeSet::new();
     for (path, log) in recorded_logs() {
         for step in log.steps {
-            let entry = decode_log_entry(&step.entry).expect("an entry");
-            let is_same = encode_log_entry(&entry) == step.entry;
+            let entry = decode_entry(&step.entry).expect("an entry");
+            let is_same = encode_entry(&entry) == step.entry;
             assert!(is_same, "{} at {}: {entry:?}", path.display(), step.index);
 
-            kinds.extend(entry.operations.iter().map(variant_name));
+            kinds.extend(entry.changes.iter().map(variant_name));
         }
     }
 
@@ -82,14 +82,14 @@ fn recorded_entries_are_written_with_the_same_bytes() {
                     Restore Resume SetAside SetEncryption SetOnLoss SetServing Use \
                     PutTurn SetCondition Stack";
     for kind in expected.split(' ') {
-        assert!(kinds.contains(kind), "no log has the operation {kind}");
+        assert!(kinds.contains(kind), "no log has the change {kind}");
     }
 }
 
-fn variant_name(operation: &Operation) -> String {
-    let text = match operation {
-        Operation::Volume(operation) => format!("{operation:?}"),
-        Operation::Route(operation) => format!("{operation:?}"),
+fn variant_name(change: &Change) -> String {
+    let text = match change {
+        Change::Volume(operation) => format!("{operation:?}"),
+        Change::Route(operation) => format!("{operation:?}"),
         other => format!("{other:?}"),
     };
     text.chars().take_while(char::is_ascii_alphabetic).collect()
@@ -103,12 +103,12 @@ fn a_replay_names_the_first_entry_with_another_result() {
 
     let changed = log.steps.len() / 2;
     let step = &mut log.steps[changed];
-    let mut entry = decode_log_entry(&step.entry).expect("an entry");
+    let mut entry = decode_entry(&step.entry).expect("an entry");
     let on_loss = Some(skep_proto::option::VolumeLoss::Wait);
     entry
-        .operations
+        .changes
         .push(VolumeOperation::SetOnLoss(on_loss).into());
-    step.entry = encode_log_entry(&entry);
+    step.entry = encode_entry(&entry);
 
     assert_eq!(log.replay().err(), Some(&log.steps[changed]));
 }

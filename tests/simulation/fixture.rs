@@ -5,7 +5,7 @@ use std::sync::Arc;
 use skep_harness::builders;
 use skep_harness::check::same_input_gives_the_same_plan;
 use skep_manager::plan::{Ids, Liveness, Plan, SessionState, new_network};
-use skep_manager::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation};
+use skep_manager::state::{Change, Entry, State, VolumeOperation};
 use skep_manager::testing::plan;
 use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
@@ -42,7 +42,7 @@ impl Bench {
         Self::starting_with(Vec::new(), nodes)
     }
 
-    fn starting_with(operations: Vec<Operation>, nodes: Vec<Node>) -> Self {
+    fn starting_with(operations: Vec<Change>, nodes: Vec<Node>) -> Self {
         let mut bench = Self {
             state: State::default(),
             seen: Liveness::default(),
@@ -53,9 +53,7 @@ impl Bench {
             changes: vec![Change::PutCluster(Arc::new(builders::cluster()))],
             ..Entry::default()
         };
-        let outcome = bench
-            .state
-            .apply_log_entry(1, &LogEntry::new(first, operations));
+        let outcome = bench.state.apply(1, &first.with(operations));
         assert!(outcome.is_fully_applied());
         for node in nodes {
             bench.seen.nodes.entry(node.id).or_default().session = SessionState::Open;

@@ -100,12 +100,7 @@ fn an_old_state_waits_for_its_managers_and_not_for_its_workers() {
     assert_eq!(check(&bench.state), Err(UpgradePending::Soon));
 
     let (index, entry) = (bench.state.applied() + 1, upgrade(&bench.state).unwrap());
-    assert!(
-        bench
-            .state
-            .apply_log_entry(index, &entry)
-            .is_fully_applied()
-    );
+    assert!(bench.state.apply(index, &entry).is_fully_applied());
     assert_eq!((level(&bench), check(&bench.state)), (MINIMUM, Ok(())));
 }
 

@@ -16,8 +16,8 @@ use skep_manager::dispatch::assign::assign;
 use skep_manager::plan::volumes::check_update;
 use skep_manager::plan::{Author, SessionState, job_before, revised, waits_for};
 use skep_manager::raft::Replicated;
-use skep_manager::record::{decode_entry, decode_log_entry, encode_log_entry};
-use skep_manager::state::{Change, CopyReport, Entry, LogEntry, State, VolumeOperation};
+use skep_manager::record::{decode_entry, encode_entry};
+use skep_manager::state::{Change, CopyReport, Entry, State, VolumeOperation};
 use skep_manager::testing::why;
 use skep_manager::testing::{Choice, choose, volume_requests};
 use skep_proto::ids::NodeId;
@@ -39,12 +39,13 @@ impl Bench {
             time: ClusterTime::from_millis(self.now),
             ..Entry::default()
         };
-        let entry = LogEntry::new(header, vec![operation.into()]);
-        let bytes = encode_log_entry(&entry);
-        assert_eq!(decode_log_entry(&bytes).unwrap(), entry);
-        assert!(
-            decode_entry(&bytes).is_err(),
-            "the decoder of version 1 would drop the operation"
+        let entry = header.with(vec![operation.into()]);
+        let bytes = encode_entry(&entry);
+        assert_eq!(decode_entry(&bytes).unwrap(), entry);
+        assert_eq!(
+            bytes[..2],
+            [8, 2],
+            "a manager that reads only version 1 would drop the change"
         );
         assert!(
             self.state

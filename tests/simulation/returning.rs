@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use skep_manager::dispatch::assign::view;
 use skep_manager::plan::SessionState;
-use skep_manager::record::{decode_log_entry, encode_log_entry};
-use skep_manager::state::{Change, Entry, LogEntry, Operation};
+use skep_manager::record::{decode_entry, encode_entry};
+use skep_manager::state::{Change, Entry};
 use skep_proto::ids::NodeId;
 use skep_proto::node::Availability;
 use skep_proto::option::VOLUME_WRITERS;
@@ -192,17 +192,12 @@ fn set_serving(bench: &mut Bench, serves: bool) {
         time,
         ..Entry::default()
     };
-    let entry = LogEntry::new(
-        header,
-        vec![Operation::SetServing(
-            NodeId::new(1),
-            serves.then_some(time),
-        )],
-    );
-    assert_eq!(decode_log_entry(&encode_log_entry(&entry)).unwrap(), entry);
-    let outcome = bench
-        .state
-        .apply_log_entry(bench.state.applied() + 1, &entry);
+    let entry = header.with(vec![Change::SetServing(
+        NodeId::new(1),
+        serves.then_some(time),
+    )]);
+    assert_eq!(decode_entry(&encode_entry(&entry)).unwrap(), entry);
+    let outcome = bench.state.apply(bench.state.applied() + 1, &entry);
     assert!(outcome.is_fully_applied());
 }
 

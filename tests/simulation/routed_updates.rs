@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_harness::world::routes::enable_acme;
 use skep_manager::plan::{Author, Scope, paused, rolled_back};
 use skep_manager::routes::{ProxyReport, ProxyReports, backends, sampled_tasks, served};
-use skep_manager::state::{Entry, LogEntry};
+use skep_manager::state::Entry;
 use skep_manager::testing::plan_with_proxies;
 use skep_manager::testing::{Ports, listening, report_starvation, report_task, resumed_in};
 use skep_proto::ids::{NodeId, TaskId};
@@ -41,14 +41,9 @@ fn routed(replicas: u32, routes: &str, update: UpdateConfig) -> Bench {
         label(spec, "route", routes);
         spec.update = update;
     });
-    let entry = LogEntry::new(Entry::default(), vec![enable_acme()]);
+    let entry = Entry::new(vec![enable_acme()]);
     let index = bench.state.applied() + 1;
-    assert!(
-        bench
-            .state
-            .apply_log_entry(index, &entry)
-            .is_fully_applied()
-    );
+    assert!(bench.state.apply(index, &entry).is_fully_applied());
     bench.now = 100_000;
     bench
 }

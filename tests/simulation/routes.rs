@@ -3,7 +3,7 @@
 use skep_harness::check::Invariant;
 use skep_harness::world::routes::{RoutingBug, enable_acme, simulate_with_routes};
 use skep_manager::routes::{Settings, certificates, served};
-use skep_manager::state::{Entry, Issued, LogEntry, Operation, RouteOperation, State};
+use skep_manager::state::{Change, Entry, Issued, RouteOperation, State};
 use skep_proto::file::Content;
 use skep_proto::time::{ClusterTime, WallTime};
 
@@ -58,13 +58,9 @@ fn at(second: u64) -> (ClusterTime, WallTime) {
     )
 }
 
-fn commit(state: &mut State, operation: Operation) {
-    let entry = LogEntry::new(Entry::default(), vec![operation]);
-    assert!(
-        state
-            .apply_log_entry(state.applied() + 1, &entry)
-            .is_fully_applied()
-    );
+fn commit(state: &mut State, operation: Change) {
+    let entry = Entry::new(vec![operation]);
+    assert!(state.apply(state.applied() + 1, &entry).is_fully_applied());
 }
 
 /// A state with these many hosts, in which ACME has just been enabled.

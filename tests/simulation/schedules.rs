@@ -7,7 +7,7 @@ use skep_manager::plan::{SessionState, outcome};
 use skep_manager::state::RunStatus::{
     self, Failed, Replaced, Running, Skipped, Succeeded, TimedOut,
 };
-use skep_manager::state::{Entry, LogEntry, Operation};
+use skep_manager::state::{Change, Entry};
 use skep_manager::testing::cron;
 use skep_proto::ids::RequestId;
 use skep_proto::node::Availability;
@@ -44,14 +44,14 @@ impl Bench {
         )
     }
 
-    fn commit(&mut self, operations: impl IntoIterator<Item = Operation>) -> bool {
+    fn commit(&mut self, changes: impl IntoIterator<Item = Change>) -> bool {
         let entry = Entry {
             time: ClusterTime::from_millis(self.now),
             ..Entry::default()
         };
-        let entry = LogEntry::new(entry, Vec::from_iter(operations));
+        let entry = entry.with(Vec::from_iter(changes));
         self.state
-            .apply_log_entry(self.state.applied() + 1, &entry)
+            .apply(self.state.applied() + 1, &entry)
             .is_fully_applied()
     }
 
@@ -150,8 +150,8 @@ fn a_time_runs_once_whatever_the_clock_does() {
         Vec::from_iter(started.map(|it| it.0)),
         [10, 20, 30, 9000, 40, 9010]
     );
-    let operations = cron::advance(&bench.state, bench.times(9020));
-    assert!(bench.commit(operations.clone()) && !bench.commit(operations));
+    let changes = cron::advance(&bench.state, bench.times(9020));
+    assert!(bench.commit(changes.clone()) && !bench.commit(changes));
 }
 
 #[test]

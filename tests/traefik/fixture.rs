@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use skep_harness::{builders, packages};
 use skep_manager::routes::Settings;
-use skep_manager::state::{Change, Entry, LogEntry, RouteOperation, State};
+use skep_manager::state::{Change, Entry, RouteOperation, State};
 use skep_proto::route::Route;
 use skep_proto::wire;
 use skep_proxy::{Config, Proxy};
@@ -46,14 +46,12 @@ pub fn state(services: &Services) -> State {
     let operation = RouteOperation::PutSettings(0, Arc::new(settings.unwrap()));
 
     let mut state = State::default();
-    let entry = LogEntry::new(
-        Entry {
-            changes,
-            ..Entry::default()
-        },
-        vec![operation.into()],
-    );
-    assert!(state.apply_log_entry(1, &entry).is_fully_applied());
+    let entry = Entry {
+        changes,
+        ..Entry::default()
+    }
+    .with(vec![operation.into()]);
+    assert!(state.apply(1, &entry).is_fully_applied());
     state
 }
 

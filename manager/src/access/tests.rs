@@ -13,9 +13,9 @@ use tonic::Code;
 
 use super::*;
 use crate::builders;
-use crate::record::{decode_log_entry, encode_log_entry};
+use crate::record::{decode_entry, encode_entry};
 use crate::state::stacks::StackRecord;
-use crate::state::{Change, Entry, LogEntry};
+use crate::state::{Change, Entry};
 
 const ACTOR: &str = "token:ci@10.0.0.1";
 const BLOG_IMAGE: Digest = Digest([7; 32]);
@@ -158,17 +158,15 @@ fn cluster(allowed: &[&str]) -> State {
     changes.push(Change::PutImage(Arc::new(image)));
 
     let rights = StackRecord::Grant(id, Arc::new(grant(&["shop", "pr-*"], allowed)));
-    let entry = LogEntry::new(
-        Entry {
-            changes,
-            ..Entry::default()
-        },
-        vec![rights.into_operation()],
-    );
+    let entry = Entry {
+        changes,
+        ..Entry::default()
+    }
+    .with(vec![rights.into_change()]);
     let mut state = State::default();
-    let outcome = state.apply_log_entry(1, &decode_log_entry(&encode_log_entry(&entry)).unwrap());
+    let outcome = state.apply(1, &decode_entry(&encode_entry(&entry)).unwrap());
     assert!(outcome.is_fully_applied(), "{outcome:?}");
-    State::from_snapshot(state.snapshot_objects())
+    State::from_objects(state.objects())
 }
 
 fn check(allowed: &[&str], spec: &ServiceSpec) -> Result<(), Status> {

@@ -21,7 +21,7 @@ use crate::raft_store::wall_time;
 use crate::record::backups::{millis, write_phase, write_saved};
 use crate::rpc::{errors, resolve};
 use crate::state::backups::{CLUSTER, DumpStage, Edit, Restore};
-use crate::state::{Answer, Operation, State};
+use crate::state::{Answer, Change, State};
 
 /// A restore's record is written several times.
 const MAX_COMMAND_BYTES: usize = 16 << 10;
@@ -29,7 +29,7 @@ const START_TIMEOUTS: RangeInclusive<Duration> =
     Duration::from_secs(1)..=Duration::from_secs(24 * 3600);
 
 type RpcResult<T> = Result<Response<T>, Status>;
-type Operations<'a> = dyn Fn(&State) -> Result<Vec<Operation>, Status> + Sync + 'a;
+type Changes<'a> = dyn Fn(&State) -> Result<Vec<Change>, Status> + Sync + 'a;
 
 #[tonic::async_trait]
 impl Backups for Control {
@@ -52,8 +52,8 @@ impl Backups for Control {
             if name != CLUSTER && !state.backup_records().contains_key(&name) {
                 name = resolve::service(state, &name)?.spec.name.clone();
             }
-            let operation = runs::cancel(state, &name, wall_time());
-            Ok(vec![operation.ok_or_else(|| {
+            let change = runs::cancel(state, &name, wall_time());
+            Ok(vec![change.ok_or_else(|| {
                 Status::failed_precondition("no such backup is running")
             })?])
         };
@@ -352,9 +352,9 @@ impl Backups for Control {
         let service = service_and_slot(&state, reference)
             .map_or(reference.clone(), |(service, _)| service.spec.name.clone());
         let cancel = |state: &State| {
-            let operations =
-                Some(restores::cancel(state, &service)).filter(|operations| !operations.is_empty());
-            operations.ok_or_else(|| {
+            let changes =
+                Some(restores::cancel(state, &service)).filter(|changes| !changes.is_empty());
+            changes.ok_or_else(|| {
                 Status::failed_precondition(format!(
                     "{service} has no restore that is still downloading, and no drill"
                 ))
@@ -538,17 +538,12 @@ impl Control {
         Ok((self.read().await?, session, snapshots))
     }
 
-    async fn change_backups(
-        &self,
-        request: &[u8],
-        operations: &Operations<'_>,
-    ) -> Result<(), Status> {
+    async fn change_backups(&self, request: &[u8], changes: &Changes<'_>) -> Result<(), Status> {
         let request = request_id(request)?;
         retry_on_conflict(|| async move {
             let state = self.read().await?;
             if state.answered(request).is_none() {
-                self.commit_with(request, Answer::Done, Vec::new(), operations(&state)?)
-                    .await?;
+                self.commit(request, Answer::Done, changes(&state)?).await?;
             }
             Ok(())
         })

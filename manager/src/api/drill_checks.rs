@@ -5,7 +5,7 @@ use skep_proto::wire;
 
 use super::Control;
 use crate::raft_store::wall_time;
-use crate::state::{CapacityDrill, Entry, Operation, State};
+use crate::state::{CapacityDrill, Change, Entry, State};
 
 /// Keeps the record of a large cluster small.
 const MAX_FAILED: usize = 20;
@@ -69,17 +69,13 @@ impl Control {
             return;
         }
         let failed = losses.iter().filter(|loss| !loss.survives).take(MAX_FAILED);
-        let operation = Operation::AddCapacityDrill(CapacityDrill {
+        let change = Change::AddCapacityDrill(CapacityDrill {
             at: wall_time(),
             by: crate::actor::current_actor(),
             key: key.to_owned(),
             failed: failed.map(|loss| loss.name.clone()).collect(),
         });
-        if let Err(error) = self
-            .store
-            .propose_with(Entry::default(), vec![operation])
-            .await
-        {
+        if let Err(error) = self.store.propose(Entry::new(vec![change])).await {
             tracing::warn!(%error, "cannot record a capacity drill");
         }
     }

@@ -44,11 +44,10 @@ impl Control {
             return Ok(());
         }
 
-        let operation = encryption::request(&state, enabled)
+        let change = encryption::request(&state, enabled)
             .map_err(|refusal| Status::failed_precondition(refusal.to_string()))?;
-        if let Some(operation) = operation {
-            self.commit_with(request, Answer::Done, Vec::new(), vec![operation])
-                .await?;
+        if let Some(change) = change {
+            self.commit(request, Answer::Done, vec![change]).await?;
         }
         Ok(())
     }

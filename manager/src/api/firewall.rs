@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::Control;
 use crate::plan::firewall;
-use crate::state::{Answer, Operation};
+use crate::state::{Answer, Change};
 
 impl Control {
     /// Names the ports of a stored service that a firewall blocks.
@@ -23,9 +23,7 @@ impl Control {
             .map_err(|error| Status::failed_precondition(error.to_string()))?;
 
         let request = RequestId::new(rand::random());
-        let operations = vec![Operation::FilterAllPorts];
-        self.commit_with(request, Answer::Done, Vec::new(), operations)
-            .await
-            .map(drop)
+        let changes = vec![Change::FilterAllPorts];
+        self.commit(request, Answer::Done, changes).await.map(drop)
     }
 }

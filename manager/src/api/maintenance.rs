@@ -198,10 +198,9 @@ impl Control {
             timeout: Duration::from_millis(message.timeout_ms),
             with_image_volumes: self.inspect_images(&state, node, stop).await,
         };
-        let operation = requests::queue(&state, request, self.store.now());
-        let operation = operation.map_err(|error| Status::already_exists(error.to_string()))?;
-        self.commit_with(id, Answer::Node(node), Vec::new(), vec![operation])
-            .await?;
+        let change = requests::queue(&state, request, self.store.now());
+        let change = change.map_err(|error| Status::already_exists(error.to_string()))?;
+        self.commit(id, Answer::Node(node), vec![change]).await?;
         Ok(node)
     }
 
@@ -234,11 +233,10 @@ impl Control {
             )));
         }
 
-        if let Some(operation) =
-            step.and_then(|step| requests::advance(turn, step, self.store.now()))
+        if let Some(change) = step.and_then(|step| requests::advance(turn, step, self.store.now()))
         {
             let request = RequestId::new(rand::random());
-            self.commit_with(request, Answer::Node(node.id), Vec::new(), vec![operation])
+            self.commit(request, Answer::Node(node.id), vec![change])
                 .await?;
         }
         let costs = if step == Some(ClientStep::Claim) && turn.phase <= TurnPhase::Granted {

@@ -65,7 +65,7 @@ use crate::peers::Peers;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
 use crate::rpc::errors;
-use crate::state::{Answer, Change, Operation, State};
+use crate::state::{Answer, Change, State};
 use crate::streams::NodeChannels;
 
 pub use crate::rpc::forward::Forward;
@@ -320,21 +320,9 @@ impl Control {
         response: Answer,
         changes: Vec<Change>,
     ) -> Result<u64, Status> {
-        self.commit_with(request, response, changes, Vec::new())
-            .await
-    }
-
-    /// Like [`Self::commit`], with operations after the changes.
-    async fn commit_with(
-        &self,
-        request: RequestId,
-        response: Answer,
-        changes: Vec<Change>,
-        operations: Vec<Operation>,
-    ) -> Result<u64, Status> {
         let outcome = self
             .store
-            .command_with(request, response, changes, operations)
+            .command(request, response, changes)
             .await
             .map_err(|error| errors::not_committed(&error))?;
         errors::check(&outcome)?;

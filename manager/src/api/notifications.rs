@@ -141,9 +141,8 @@ impl Control {
         let state = self.read().await?;
 
         if state.answered(request).is_none() {
-            let operation = WebhookChange::operation(name, change(&state)?);
-            self.commit_with(request, Answer::Done, Vec::new(), vec![operation])
-                .await?;
+            let change = WebhookChange::change(name, change(&state)?);
+            self.commit(request, Answer::Done, vec![change]).await?;
             self.monitor.deliveries.retain(|other| other != name);
         }
         Ok(())

@@ -25,7 +25,7 @@ use crate::plan::routes::traefik::with_options;
 use crate::raft_store::wall_time;
 use crate::routes::{self, Backend, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
-use crate::state::{Answer, Operation, State};
+use crate::state::{Answer, Change, State};
 
 /// How often the reports of the proxies are read by those who wait for them.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -223,13 +223,12 @@ impl Control {
     async fn change_routes(
         &self,
         request: &[u8],
-        change: &(dyn Fn(&State) -> Result<Vec<Operation>, Status> + Sync),
+        change: &(dyn Fn(&State) -> Result<Vec<Change>, Status> + Sync),
     ) -> Result<(), Status> {
         let request = wire::request_id(request).map_err(|it| errors::malformed(&it))?;
         let state = self.read().await?;
         if state.answered(request).is_none() {
-            self.commit_with(request, Answer::Done, Vec::new(), change(&state)?)
-                .await?;
+            self.commit(request, Answer::Done, change(&state)?).await?;
         }
         Ok(())
     }

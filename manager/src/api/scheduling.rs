@@ -21,7 +21,7 @@ use crate::images::placement::for_failover;
 use crate::plan::{self, Liveness, predict_loss};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
-use crate::state::{Answer, Operation, RunStatus, State};
+use crate::state::{Answer, Change, RunStatus, State};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -267,11 +267,7 @@ impl Control {
         &self,
         request: RequestId,
         reference: &str,
-        change: impl FnOnce(
-            &State,
-            &Service,
-            (ClusterTime, WallTime),
-        ) -> Result<Option<Operation>, String>,
+        change: impl FnOnce(&State, &Service, (ClusterTime, WallTime)) -> Result<Option<Change>, String>,
     ) -> Result<ServiceId, Status> {
         let state = self.read().await?;
         if let Some(id) = services::answered(&state, request)? {
@@ -279,14 +275,9 @@ impl Control {
         }
         let service = resolve::service(&state, reference)?;
         let changed = change(&state, &service, (self.store.now(), wall_time()));
-        if let Some(operation) = changed.map_err(Status::failed_precondition)? {
-            self.commit_with(
-                request,
-                Answer::Service(service.id),
-                Vec::new(),
-                vec![operation],
-            )
-            .await?;
+        if let Some(change) = changed.map_err(Status::failed_precondition)? {
+            self.commit(request, Answer::Service(service.id), vec![change])
+                .await?;
         }
         Ok(service.id)
     }

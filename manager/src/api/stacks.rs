@@ -87,13 +87,8 @@ impl Stacks for Control {
         requests::check_size(&state, &spec)
             .map_err(|error| Status::invalid_argument(format!("stack {}: {error}", spec.stack)))?;
 
-        self.commit_with(
-            id,
-            Answer::Done,
-            Vec::new(),
-            requests::queue(&state, id, spec, now),
-        )
-        .await?;
+        self.commit(id, Answer::Done, requests::queue(&state, id, spec, now))
+            .await?;
         Ok(response)
     }
 
@@ -180,12 +175,11 @@ impl Control {
             }
         };
         let state = self.read_stack(&message.stack).await?;
-        if let Some(operation) =
+        if let Some(change) =
             requests::advance(&state, find(&state, message)?, step, self.store.now())
         {
             let request = RequestId::new(rand::random());
-            self.commit_with(request, Answer::Done, Vec::new(), vec![operation])
-                .await?;
+            self.commit(request, Answer::Done, vec![change]).await?;
         }
         Ok(())
     }

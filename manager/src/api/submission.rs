@@ -15,10 +15,10 @@ use super::rpc::request_id;
 use super::stacks::{check_level, outdated_client};
 use super::{Control, retry_on_conflict};
 use crate::plan::MAX_ENTRY_BYTES;
-use crate::record::encode_log_entry;
+use crate::record::encode_entry;
 use crate::stacks::requests;
 use crate::state::stacks::Release;
-use crate::state::{Answer, Change, Entry, LogEntry, State};
+use crate::state::{Answer, Change, Entry, State};
 
 /// The rest of an entry is for its header, and for what the record of a release gains at its submission.
 const BATCH_BYTES: usize = MAX_ENTRY_BYTES / 2;
@@ -86,39 +86,24 @@ impl Control {
         let count = u32::try_from(draft.staged.len()).unwrap_or(u32::MAX);
         let staged = (0..)
             .zip(draft.staged)
-            .map(|(position, staged)| part(None, Some(requests::stage(id, position, staged))));
-        let changes = draft
-            .changes
-            .into_iter()
-            .chain(draft.removals)
-            .map(|change| part(Some(change), None));
+            .map(|(position, staged)| requests::stage(id, position, staged));
+        let changes = draft.changes.into_iter().chain(draft.removals);
 
-        let mut batch = part(None, None);
+        let mut batch = Vec::new();
         let mut bytes = 0;
         for next in staged.chain(changes) {
-            let size = encode_log_entry(&next).len();
+            let size = encode_entry(&Entry::new(vec![next.clone()])).len();
             if bytes > 0 && bytes + size > BATCH_BYTES {
-                self.store_batch(
-                    stack,
-                    id,
-                    &std::mem::replace(&mut batch, part(None, None)),
-                    None,
-                )
-                .await?;
+                self.store_batch(stack, id, &std::mem::take(&mut batch), None)
+                    .await?;
                 bytes = 0;
             }
-            batch.entry.changes.extend(next.entry.changes);
-            batch.operations.extend(next.operations);
+            batch.push(next);
             bytes += size;
         }
         if bytes > BATCH_BYTES {
-            self.store_batch(
-                stack,
-                id,
-                &std::mem::replace(&mut batch, part(None, None)),
-                None,
-            )
-            .await?;
+            self.store_batch(stack, id, &std::mem::take(&mut batch), None)
+                .await?;
         }
         self.store_batch(stack, id, &batch, Some(count)).await
     }
@@ -128,7 +113,7 @@ impl Control {
         &self,
         stack: &str,
         id: RequestId,
-        batch: &LogEntry,
+        batch: &[Change],
         staged: Option<u32>,
     ) -> Result<(), Status> {
         // The client renews its lease meanwhile.
@@ -136,33 +121,19 @@ impl Control {
             let state = self.store.stale();
             let guard =
                 requests::submit(&state, find(&state, stack, id)?, staged, self.store.now());
-            let mut operations = batch.operations.clone();
+            let mut changes = batch.to_vec();
             let guard = guard.ok_or_else(|| lost_turn(stack))?;
 
             // A large content leaves no space for the record.
-            if staged.is_some() || !operations.is_empty() {
-                operations.push(guard);
+            let is_stage = |change: &Change| matches!(change, Change::Stack(_));
+            if staged.is_some() || batch.iter().any(is_stage) {
+                changes.push(guard);
             }
             let request = RequestId::new(rand::random());
-            self.commit_with(
-                request,
-                Answer::Done,
-                batch.entry.changes.clone(),
-                operations,
-            )
-            .await
-            .map(drop)
+            self.commit(request, Answer::Done, changes).await.map(drop)
         })
         .await
     }
-}
-
-fn part(change: Option<Change>, operation: Option<crate::state::Operation>) -> LogEntry {
-    let entry = Entry {
-        changes: Vec::from_iter(change),
-        ..Entry::default()
-    };
-    LogEntry::new(entry, Vec::from_iter(operation))
 }
 
 fn find<'a>(state: &'a State, stack: &str, id: RequestId) -> Result<&'a Release, Status> {

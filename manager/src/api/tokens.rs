@@ -17,7 +17,7 @@ use crate::actor;
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::stacks::{Grant, StackRecord};
-use crate::state::{Answer, Change, Operation};
+use crate::state::{Answer, Change};
 
 /// Minimum lifetime of a token: anything shorter is a mistake.
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
@@ -63,16 +63,14 @@ impl wire::tokens_server::Tokens for Control {
                 spec,
             };
             let stored = Arc::new(StoredToken { token, digest });
-            let changes = vec![Change::PutToken(stored)];
-            let right = message
-                .failure_logs
-                .then_some(Operation::AllowFailureLogs(id));
-            let mut rights = Vec::from_iter(right);
-            if let Some(grant) = grant {
-                rights.push(StackRecord::Grant(id, Arc::new(grant)).into_operation());
+            let mut changes = vec![Change::PutToken(stored)];
+            if message.failure_logs {
+                changes.push(Change::AllowFailureLogs(id));
             }
-            self.commit_with(request, Answer::Done, changes, rights)
-                .await?;
+            if let Some(grant) = grant {
+                changes.push(StackRecord::Grant(id, Arc::new(grant)).into_change());
+            }
+            self.commit(request, Answer::Done, changes).await?;
         }
         let made = self.store.stale().token(id).cloned();
         let made = made.ok_or_else(|| {
@@ -144,9 +142,8 @@ impl wire::tokens_server::Tokens for Control {
         let id = resolve::token(&state, &message.reference)?.token.id;
         // Only a cluster at the level of `Feature::SuspendedTokens` has such a token.
         if state.is_suspended(id) {
-            let operations = vec![Operation::SetSuspended(id, false)];
-            self.commit_with(request, Answer::Done, Vec::new(), operations)
-                .await?;
+            let changes = vec![Change::SetSuspended(id, false)];
+            self.commit(request, Answer::Done, changes).await?;
         }
         Ok(Response::new(wire::ReadmitTokenResponse::default()))
     }

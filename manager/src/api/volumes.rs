@@ -100,8 +100,7 @@ impl ClusterVolumes for Control {
             Answer::Cluster(self.cluster(&state)?.id),
         );
         let operation = VolumeOperation::SetOnLoss(on_loss.into());
-        self.commit_with(id, response, Vec::new(), vec![operation.into()])
-            .await?;
+        self.commit(id, response, vec![operation.into()]).await?;
         Ok(Response::new(wire::SetVolumeLossResponse::default()))
     }
 }
@@ -184,13 +183,8 @@ impl Control {
             Status::failed_precondition(format!("cannot promote volume {name}: {reason}"))
         })?;
         let entry = standby::promotion(&state, copy, now);
-        self.commit_with(
-            id,
-            Answer::Node(copy.node),
-            entry.entry.changes,
-            entry.operations,
-        )
-        .await?;
+        self.commit(id, Answer::Node(copy.node), entry.changes)
+            .await?;
         Ok(response(copy.node, Some(copy)))
     }
 
@@ -242,10 +236,9 @@ impl Control {
             }
         }
 
-        let changes = Vec::from_iter(moves::forget_old_copies(&state, node, &reopened));
-        let operations = others.into_iter().chain([operation]).map(Into::into);
-        self.commit_with(id, Answer::Node(node), changes, operations.collect())
-            .await?;
+        let mut changes = Vec::from_iter(moves::forget_old_copies(&state, node, &reopened));
+        changes.extend(others.into_iter().chain([operation]).map(Into::into));
+        self.commit(id, Answer::Node(node), changes).await?;
 
         // The node would go on refusing backups of a copy that was outdated, until a task starts on it.
         for name in other_volumes.iter().chain([name]) {

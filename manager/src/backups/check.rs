@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use super::{Outcome, STEP, advance, outcome, run};
-use crate::decision::{BackupCall, Decisions, Observations, entry_with_operations};
+use crate::decision::{BackupCall, Decisions, Observations};
 use crate::state::backups::{Check, Edit};
-use crate::state::{Operation, State};
+use crate::state::{Change, Entry, State};
 
 /// Daily checks read all data in a month.
 const PARTS: u32 = 30;
@@ -37,14 +37,14 @@ fn start(check: &mut Check, reads_all: bool) {
     check.is_cancelled = false;
 }
 
-pub(crate) fn request(state: &State, reads_all: bool) -> Operation {
+pub(crate) fn request(state: &State, reads_all: bool) -> Change {
     let mut check = current(state);
     start(&mut check, reads_all);
     Edit::Check(Arc::new(check)).into()
 }
 
 /// Returns `None` if no check is running.
-pub(crate) fn cancel(state: &State) -> Option<Operation> {
+pub(crate) fn cancel(state: &State) -> Option<Change> {
     let check = state.backup_check().filter(|check| check.is_running)?;
     Some(
         Edit::Check(Arc::new(Check {
@@ -97,9 +97,6 @@ pub(super) fn decide(
     }
 
     if state.backup_check() != Some(&check) {
-        decisions.propose(
-            STEP,
-            entry_with_operations(vec![Edit::Check(Arc::new(check)).into()]),
-        );
+        decisions.propose(STEP, Entry::new(vec![Edit::Check(Arc::new(check)).into()]));
     }
 }

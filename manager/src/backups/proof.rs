@@ -10,7 +10,7 @@ use super::catalog::{self, Listing, Wanted};
 use super::{Outcome, STEP, outcome, run, switch};
 use crate::decision::{BackupCall, BackupOutput, Decisions, Observations};
 use crate::state::backups::{DrillResult, Edit, Phase, Record, Restore};
-use crate::state::{Entry, LogEntry, Operation, State};
+use crate::state::{Change, Entry, State};
 
 /// No user waits, and a large database may take long to recover.
 const START_TIMEOUT: Duration = Duration::from_secs(900);
@@ -36,22 +36,19 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
     run(observed, call, decisions);
 
     let mut record = Record::clone(record);
-    let mut operations = Vec::new();
+    let mut changes = Vec::new();
     match outcome {
         Outcome::Pending => return,
         Outcome::Returned(BackupOutput::Planned(change)) => {
-            operations.push(Operation::Backup(change.clone()))
+            changes.push(Change::Backup(change.clone()))
         }
         Outcome::Returned(_) => {}
         Outcome::Failed(error) => record.drills.note(result(state, observed.wall, error)),
     }
     record.drills.is_due = false;
-    operations.push(Edit::Record(service.clone(), Some(Arc::new(record))).into());
-    let entry = Entry {
-        atomic: true,
-        ..Entry::default()
-    };
-    decisions.propose(STEP, LogEntry::new(entry, operations));
+    changes.push(Edit::Record(service.clone(), Some(Arc::new(record))).into());
+
+    decisions.propose(STEP, Entry::atomic(changes));
 }
 
 fn result(state: &State, ended: WallTime, error: String) -> DrillResult {
@@ -66,8 +63,8 @@ fn result(state: &State, ended: WallTime, error: String) -> DrillResult {
     }
 }
 
-/// Returns the operation that records how a drill has ended.
-pub(super) fn record(state: &State, drill: &Restore, wall: WallTime) -> Option<Operation> {
+/// Returns the change that records how a drill has ended.
+pub(super) fn record(state: &State, drill: &Restore, wall: WallTime) -> Option<Change> {
     let backup_time = drill.trial?.backup_time;
     let mut record = state
         .backup_records()

@@ -18,14 +18,12 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{
     Outcome, STEP, drill, may_return, outcome, proof, run, shortened, switch, unavailable,
 };
-use crate::decision::{
-    BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
-};
+use crate::decision::{BackupCall, BackupOutput, CallId, Decisions, Observations};
 use crate::plan::attempt;
 use crate::plan::volumes::is_live;
 use crate::state::backups::{DumpStage, Edit, Phase, Restore};
 use crate::state::owners::restore_job;
-use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
+use crate::state::{Change, Entry, State, VolumeOperation, VolumeUser};
 
 /// Records of restores that have ended, for the clients that still wait for them.
 const ENDED_KEPT: usize = 32;
@@ -42,7 +40,6 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
             restore,
             decisions: &mut *decisions,
             changes: Vec::new(),
-            operations: Vec::new(),
         };
         let next = match restore.phase {
             Phase::Fetching => step.fetch(),
@@ -61,15 +58,12 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
     }
 
     if let Some((_, oldest)) = ended.iter().min().filter(|_| ended.len() > ENDED_KEPT) {
-        decisions.propose(
-            STEP,
-            entry_with_operations(vec![Edit::Restore(*oldest, None).into()]),
-        );
+        decisions.propose(STEP, Entry::new(vec![Edit::Restore(*oldest, None).into()]));
     }
 }
 
-/// Returns the operations that stop a service's drills, and its restores that have not touched it yet.
-pub(crate) fn cancel(state: &State, service: &str) -> Vec<Operation> {
+/// Returns the changes that stop a service's drills, and its restores that have not touched it yet.
+pub(crate) fn cancel(state: &State, service: &str) -> Vec<Change> {
     let restores = state.restores().iter();
     let restores =
         restores.filter(|(_, restore)| restore.service == service && restore.can_be_cancelled());
@@ -89,24 +83,17 @@ struct Step<'a> {
     decisions: &'a mut Decisions,
     /// What is committed with the new record.
     changes: Vec<Change>,
-    operations: Vec<Operation>,
 }
 
 impl<'a> Step<'a> {
     fn commit(mut self, next: Restore) {
         if next.phase == Phase::CleaningUp && self.restore.phase != Phase::CleaningUp {
-            self.operations
+            self.changes
                 .extend(proof::record(self.state, &next, self.observed.wall));
         }
-        self.operations
+        self.changes
             .push(Edit::Restore(self.id, Some(Arc::new(next))).into());
-        let entry = Entry {
-            atomic: true,
-            changes: self.changes,
-            ..Entry::default()
-        };
-        self.decisions
-            .propose(STEP, LogEntry::new(entry, self.operations));
+        self.decisions.propose(STEP, Entry::atomic(self.changes));
     }
 
     fn call(&mut self, call: BackupCall) -> Outcome<'a> {
@@ -176,12 +163,10 @@ impl<'a> Step<'a> {
             Outcome::Returned(BackupOutput::Fetched(copies)) if self.restore.is_drill => {
                 self.start_service(copies).map(|()| Phase::Starting)
             }
-            Outcome::Returned(_) => {
-                switch::switch(self.state, self.restore).map(|(changes, operations)| {
-                    (self.changes, self.operations) = (changes, operations);
-                    Phase::Switching
-                })
-            }
+            Outcome::Returned(_) => switch::switch(self.state, self.restore).map(|changes| {
+                self.changes = changes;
+                Phase::Switching
+            }),
             Outcome::Failed(error) => Err(error),
             Outcome::Pending => return self.note_obstacle(BackupCall::Fetch(self.id)),
         };
@@ -253,8 +238,8 @@ impl<'a> Step<'a> {
         else {
             return self.note_obstacle(BackupCall::Install(self.id));
         };
-        self.operations.extend(held.into_iter().map(|name| {
-            Operation::from(VolumeOperation::Restored {
+        self.changes.extend(held.into_iter().map(|name| {
+            Change::from(VolumeOperation::Restored {
                 name: name.clone(),
                 node: restore.node,
                 number: restore.number,

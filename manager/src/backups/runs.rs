@@ -9,11 +9,9 @@ use skep_proto::time::WallTime;
 use super::{
     Cron, Outcome, STEP, Save, advance, may_return, outcome, run, shortened, sources, unavailable,
 };
-use crate::decision::{
-    BackupCall, BackupOutput, CallId, Decisions, Observations, entry_with_operations,
-};
+use crate::decision::{BackupCall, BackupOutput, CallId, Decisions, Observations};
 use crate::state::backups::{CLUSTER, Edit, Part, Record, Run};
-use crate::state::{Operation, State, uses};
+use crate::state::{Change, Entry, State, uses};
 
 /// Records that one pass changes. Another pass follows.
 const MAX_CHANGES: usize = 64;
@@ -32,8 +30,8 @@ fn schedule_of<'a>(state: &'a State, service: &str) -> Option<Cron<'a>> {
     Some((options.schedule.as_deref()?, options.time_zone.as_deref()))
 }
 
-/// Returns the operation after which a run starts. Requests that wait for the same active run share the next one.
-pub(crate) fn request(state: &State, service: &str) -> Operation {
+/// Returns the change after which a run starts. Requests that wait for the same active run share the next one.
+pub(crate) fn request(state: &State, service: &str) -> Change {
     let old = state.backup_records().get(service);
     let record = Record {
         queued: true,
@@ -48,8 +46,8 @@ pub(crate) fn requested_run(state: &State, service: &str) -> u64 {
     record.map_or(1, |record| record.count + u64::from(record.queued))
 }
 
-/// Returns the operation that ends the active run and the queued one, if there is either.
-pub(crate) fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Operation> {
+/// Returns the change that ends the active run and the queued one, if there is either.
+pub(crate) fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Change> {
     let record = state.backup_records().get(service);
     let mut record =
         Record::clone(record.filter(|record| record.queued || record.active.is_some())?);
@@ -66,8 +64,8 @@ pub(crate) fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Ope
     Some(Edit::Record(service.to_owned(), Some(Arc::new(record))).into())
 }
 
-/// Returns the operations that start the active runs again, so that none has its parts in two repositories.
-pub(crate) fn restart_all(state: &State) -> impl Iterator<Item = Operation> {
+/// Returns the changes that start the active runs again, so that none has its parts in two repositories.
+pub(crate) fn restart_all(state: &State) -> impl Iterator<Item = Change> {
     let active = state
         .busy_backup_records()
         .filter(|(name, record)| *name != CLUSTER && record.active.is_some());
@@ -196,7 +194,7 @@ pub(super) fn decide(
     }
 
     for change in changes.into_iter().take(MAX_CHANGES) {
-        decisions.propose(STEP, entry_with_operations(vec![change.into()]));
+        decisions.propose(STEP, Entry::new(vec![change.into()]));
     }
     saves
 }

@@ -18,9 +18,7 @@ use crate::plan::volumes::{Subject, described};
 use crate::plan::{filter, standby, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::{Volume, is_wanted};
-use crate::state::{
-    Change, Operation, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes,
-};
+use crate::state::{Change, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes};
 
 pub(super) const NO_LOAD_COMMAND: &str = "the backup is a dump; give the service a command that loads it, with --backup-load, and one that reads the result, with --backup-dump";
 
@@ -420,10 +418,7 @@ pub(super) fn check_takes_tasks(node: &Node) -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if that would take data away from another service, or stop a task for good.
-pub(super) fn switch(
-    state: &State,
-    restore: &Restore,
-) -> Result<(Vec<Change>, Vec<Operation>), String> {
+pub(super) fn switch(state: &State, restore: &Restore) -> Result<Vec<Change>, String> {
     let service = state
         .service_named(&restore.service)
         .ok_or("the service has been removed")?;
@@ -434,7 +429,7 @@ pub(super) fn switch(
     check_mounts(state, restore, service, node).map_err(|refusal| refusal.0)?;
     binds::check(state, restore, service)?;
 
-    let mut operations = Vec::new();
+    let mut changes = Vec::new();
     for name in binds::recorded(state, restore) {
         if volume_move::all(state)
             .iter()
@@ -455,7 +450,7 @@ pub(super) fn switch(
         for user in &users {
             check_user(state, restore, user, node)?;
         }
-        operations.push(Operation::from(VolumeOperation::Restore {
+        changes.push(Change::from(VolumeOperation::Restore {
             name: name.clone(),
             node: node.id,
             users: users.into_iter().collect(),
@@ -466,10 +461,8 @@ pub(super) fn switch(
     check_updated(state, service, &restore.slots())?;
 
     let names = Vec::from_iter(restore.volumes().cloned());
-    Ok((
-        Vec::from_iter(volume_move::forget_old_copies(state, node.id, &names)),
-        operations,
-    ))
+    changes.extend(volume_move::forget_old_copies(state, node.id, &names));
+    Ok(changes)
 }
 
 /// Returns the restored slots that mount a volume, and all that share their present copy or the one that is replaced.

@@ -23,7 +23,7 @@ use super::catalog::{self, Snapshot, Wanted};
 use super::{drill, restores, runs, switch};
 use crate::decision::{BackupCall, BackupOutput, CallError, CallId, ErrorKind, Output};
 use crate::problems::tests::world::{START_MS, World, spec};
-use crate::record::{decode_snapshot_object, encode_snapshot_object};
+use crate::record::{decode_object, encode_object};
 use crate::state::State;
 use crate::state::backups::{CLUSTER, Edit, Phase, Record, Restore, Saved, Settings};
 
@@ -47,8 +47,8 @@ pub(crate) fn set_up(world: &mut World) {
         check_schedule: "@yearly".to_owned(),
         ..Settings::default()
     };
-    world.operate(Edit::Settings(Some(Arc::new(settings))).into());
-    world.operate(runs::request(&world.state, CLUSTER));
+    world.change(Edit::Settings(Some(Arc::new(settings))).into());
+    world.change(runs::request(&world.state, CLUSTER));
     serve(world);
     world.create(database("app"));
     world.run(2);
@@ -59,7 +59,7 @@ pub(crate) fn take_over(world: &mut World) {
         is_read_only: false,
         ..world.state.backup_settings().unwrap().clone()
     };
-    world.operate(Edit::Settings(Some(Arc::new(settings))).into());
+    world.change(Edit::Settings(Some(Arc::new(settings))).into());
 }
 
 fn new_world() -> World {
@@ -129,12 +129,12 @@ pub(crate) fn serve(world: &mut World) {
 }
 
 pub(crate) fn back_up_now(world: &mut World) {
-    world.operate(runs::request(&world.state, "app"));
+    world.change(runs::request(&world.state, "app"));
     serve(world);
 }
 
 pub(crate) fn fail_next_backup(world: &mut World) {
-    world.operate(runs::request(&world.state, "app"));
+    world.change(runs::request(&world.state, "app"));
     world.tick();
     end(
         world,
@@ -149,10 +149,9 @@ fn record(world: &World) -> Arc<Record> {
 
 /// Replaces the leader with one that has only a snapshot of the state.
 fn elect_from_snapshot(world: &mut World) {
-    let objects = world.state.snapshot_objects();
-    let objects =
-        objects.map(|object| decode_snapshot_object(&encode_snapshot_object(&object)).unwrap());
-    let state = State::from_snapshot(Vec::from_iter(objects));
+    let objects = world.state.objects();
+    let objects = objects.map(|object| decode_object(&encode_object(&object)).unwrap());
+    let state = State::from_objects(Vec::from_iter(objects));
     assert_eq!(state.backup_records(), world.state.backup_records());
     assert_eq!(state.restores(), world.state.restores());
     assert_eq!(state.backup_settings(), world.state.backup_settings());
@@ -242,7 +241,7 @@ fn a_backup_has_the_volumes_of_the_running_task_while_an_update_is_stuck() {
         spec.task.container.mounts = vec![mount("source=other,target=/rows").unwrap()];
         spec.task.constraints = vec!["node.hostname==none".parse().unwrap()];
     });
-    world.operate(runs::request(&world.state, "app"));
+    world.change(runs::request(&world.state, "app"));
     world.tick();
 
     let run = record(&world).active.clone().unwrap();
@@ -422,7 +421,7 @@ fn plan(world: &World, node: u128, is_drill: bool) -> Result<Restore, String> {
 fn start(world: &mut World, node: u128, is_drill: bool) {
     let restore = plan(world, node, is_drill).unwrap();
     assert_eq!(restore.backup, "new");
-    world.operate(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+    world.change(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
     world.tick();
 }
 
@@ -512,7 +511,7 @@ fn a_backup_waits_while_the_restore_of_another_service_replaces_its_volume() {
         start(&mut world, 1, false);
         fetched(&mut world);
 
-        world.operate(runs::request(&world.state, "other"));
+        world.change(runs::request(&world.state, "other"));
         world.run(2);
         assert_eq!(calls(&world).contains(&save("other", 1)), !waits);
 
@@ -551,7 +550,7 @@ fn a_restore_that_ends_before_the_switch_leaves_the_service_alone() {
             "no luck",
         ),
         (
-            |world| world.operate(restores::cancel(&world.state, "app").remove(0)),
+            |world| world.change(restores::cancel(&world.state, "app").remove(0)),
             "it was cancelled",
         ),
         (
@@ -748,13 +747,13 @@ fn random_faults_and_commands_leave_one_task_and_nothing_under_way() {
                 0 => elect_from_snapshot(&mut world),
                 1 => world.turn(node, NodeState::Down),
                 2..=4 => world.turn(node, NodeState::Up),
-                5 => world.operate(runs::request(&world.state, "app")),
+                5 => world.change(runs::request(&world.state, "app")),
                 6 => restores::cancel(&world.state, "app")
                     .into_iter()
-                    .for_each(|operation| world.operate(operation)),
+                    .for_each(|operation| world.change(operation)),
                 7 | 8 => {
                     if let Ok(restore) = plan(&world, node, false) {
-                        world.operate(
+                        world.change(
                             Edit::Restore(RequestId::new(step), Some(Arc::new(restore))).into(),
                         );
                     }

@@ -12,7 +12,6 @@ use skep_proto::network::{NetworkHealth, WireguardKey};
 use skep_proto::node::{Node, NodeDescription, Roots};
 
 use super::Dispatch;
-use crate::state::Operation;
 use crate::state::{Change, Entry, State, VolumeOperation};
 
 /// Bytes of reports about mounts in one log entry, which holds 1 MiB.
@@ -125,10 +124,7 @@ pub(super) async fn keep_vanished(dispatch: &Dispatch, node: NodeId, volumes: &[
     }
 
     let operations = vec![VolumeOperation::Vanished { node, names }.into()];
-    let outcome = dispatch
-        .store
-        .propose_with(Entry::default(), operations)
-        .await;
+    let outcome = dispatch.store.propose(Entry::new(operations)).await;
     outcome.is_ok_and(|outcome| outcome.is_fully_applied())
 }
 
@@ -139,7 +135,7 @@ pub(super) async fn keep_task_data(
     reported: Vec<(TaskId, TaskData)>,
 ) -> bool {
     let state = dispatch.store.stale();
-    let mut batches: Vec<Vec<Operation>> = Vec::new();
+    let mut batches: Vec<Vec<Change>> = Vec::new();
     let mut bytes = 0;
     for (id, mut data) in reported {
         data.mounts.retain(|mount| {
@@ -170,7 +166,7 @@ pub(super) async fn keep_task_data(
     for operations in batches {
         if dispatch
             .store
-            .propose_with(Entry::default(), operations)
+            .propose(Entry::new(operations))
             .await
             .is_err()
         {

@@ -12,11 +12,11 @@ use skep_proto::spec::{LogDriver, Mount, MountSource, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::WallTime;
 
-use crate::decision::{Decisions, Observations, entry_with_change};
+use crate::decision::{Decisions, Observations};
 use crate::plan::job_before;
 use crate::plan::runs::WRITES_LABEL;
 use crate::state::owners::run_of;
-use crate::state::{State, slot_volumes};
+use crate::state::{Entry, State, slot_volumes};
 
 /// For how long `service ps` shows how a detached run has ended. Its output outlives it.
 const DETACHED_KEPT: Duration = Duration::from_secs(60);
@@ -212,7 +212,7 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
             Some(at) if at > observed.wall => decisions.wake_at_wall(at, observed),
             Some(_) => {
                 for change in super::removal(state, job, observed.now) {
-                    decisions.propose("runs", entry_with_change(change));
+                    decisions.propose("runs", Entry::new(vec![change]));
                 }
             }
         }

@@ -17,9 +17,9 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use crate::decision::{Call, Decisions, Observations, entry_with_operations};
+use crate::decision::{Call, Decisions, Observations};
 use crate::plan::{data, deallocate, filter, node_loss, stop};
-use crate::state::{Cause, NodeCondition, Operation, State};
+use crate::state::{Cause, Change, Entry, NodeCondition, State};
 
 /// The probes have found by then whether a move has helped.
 const MOVE_TRIAL: Duration = Duration::from_secs(30);
@@ -106,8 +106,8 @@ fn scan(state: &State, observed: &Observations, memory: &mut Memory, decisions: 
     // One entry for each node, because the records of many would not fit into one.
     for (node, condition) in conditions {
         if state.condition(node) != Some(&condition) {
-            let operation = Operation::SetCondition(node, Arc::new(condition));
-            decisions.propose("conditions", entry_with_operations(vec![operation]));
+            let change = Change::SetCondition(node, Arc::new(condition));
+            decisions.propose("conditions", Entry::new(vec![change]));
         }
     }
 }

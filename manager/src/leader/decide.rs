@@ -10,10 +10,9 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::conditions;
 use crate::decision::{
     Call, CallError, CallId, Calls, Decisions, ErrorKind, Observations, Output, Proposal, Source,
-    entry_with_operations,
 };
 use crate::plan::{self, Ids, Liveness, Plan, Scope};
-use crate::state::{ApplyError, Operation, Outcome, State};
+use crate::state::{ApplyError, Entry, Outcome, State};
 use crate::{backups, cron, images, maintenance, notify, routes, scaling, stacks, volumes};
 
 /// Steps that have to visit all services do so at most this often.
@@ -56,8 +55,8 @@ fn decide(state: &State, observed: &Observations, memory: &mut Memory) -> Decisi
         &mut memory.conditions,
         &mut decisions,
     );
-    if let Some(operation) = plan::encryption::advance(state, &observed.encryption) {
-        decisions.propose("encryption", entry_with_operations(vec![operation]));
+    if let Some(change) = plan::encryption::advance(state, &observed.encryption) {
+        decisions.propose("encryption", Entry::new(vec![change]));
     }
     maintenance::decide(state, observed, &mut memory.maintenance, &mut decisions);
     stacks::decide(state, observed, &mut decisions);
@@ -124,8 +123,7 @@ fn plan_tasks(
         misplaced: Some(&memory.misplaced),
         ..observed.plan_inputs(&view)
     };
-    let (plan, operations) =
-        plan::pass_with_operations(memory.scope, state, inputs, &mut memory.ids);
+    let plan = plan::pass(memory.scope, state, inputs, &mut memory.ids);
 
     // A scale-down may take many passes, and not each of them examines its service.
     let earlier = observed.calls.image_volumes().map(|(service, _)| service);
@@ -146,7 +144,7 @@ fn plan_tasks(
     if let Some(at) = plan.wake_at {
         decisions.wake(at);
     }
-    (decisions.plan, decisions.plan_operations) = (plan, operations);
+    decisions.plan = plan;
 }
 
 /// What the runner has to do after a pass. It commits the plan and the proposals, and reports their outcomes before the
@@ -155,8 +153,6 @@ fn plan_tasks(
 pub struct Actions {
     /// The changes of tasks.
     pub plan: Plan,
-    /// The rest of the plan's entry.
-    pub plan_operations: Vec<Operation>,
     /// Whether the plan needs an entry.
     pub commits_plan: bool,
     /// The other entries. They are independent of the plan and of each other.
@@ -257,7 +253,6 @@ impl Decider {
 
         Actions {
             plan,
-            plan_operations: decisions.plan_operations,
             commits_plan,
             proposals,
             cancel,

@@ -7,7 +7,7 @@ use skep_proto::task::{TaskCondition, TaskStatus};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::raft_store::RaftStore;
-use crate::state::{Change, Entry, LogEntry, State};
+use crate::state::{Change, Entry, State};
 
 /// Capacity of the report queue; a session blocks while it is full.
 const QUEUE_CAPACITY: usize = 1024;
@@ -75,9 +75,8 @@ impl ReportBatcher {
         while self.receiver.recv_many(&mut batch, QUEUE_CAPACITY).await > 0 {
             let mut left = std::mem::take(&mut batch);
             while !left.is_empty() {
-                let (LogEntry { entry, operations }, waiters) = gather(&store.stale(), &mut left);
-                let committed =
-                    entry.changes.is_empty() || store.propose_with(entry, operations).await.is_ok();
+                let (entry, waiters) = gather(&store.stale(), &mut left);
+                let committed = entry.changes.is_empty() || store.propose(entry).await.is_ok();
                 if !committed {
                     // Dropping the senders signals the failure to the sessions.
                     break;
@@ -94,9 +93,9 @@ impl ReportBatcher {
 
 /// Takes reports from `left` until the entry is full; the rest of the last one goes into the next entry. Skips a status
 /// that is not new, or whose task belongs to another node.
-fn gather(state: &State, left: &mut Vec<PendingReport>) -> (LogEntry, Vec<oneshot::Sender<()>>) {
+fn gather(state: &State, left: &mut Vec<PendingReport>) -> (Entry, Vec<oneshot::Sender<()>>) {
     let mut last: BTreeMap<TaskId, TaskStatus> = BTreeMap::new();
-    let mut operations = BTreeMap::new();
+    let mut conditions = BTreeMap::new();
     let (mut whole, mut capacity) = (0, MAX_BATCH_BYTES);
     for report in left.iter_mut() {
         while let Some((task, status)) = report.tasks.pop_if(|(_, it)| size(it) <= capacity) {
@@ -110,11 +109,11 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (LogEntry, Vec<onesho
                 .is_none_or(|other| other.state <= status.state);
             if changed && newer {
                 capacity = capacity.saturating_sub(size(&status));
-                let operation = report.conditions.as_ref().and_then(|conditions| {
-                    let condition = conditions.get(&task).copied().unwrap_or_default();
+                let condition = report.conditions.as_ref().and_then(|reported| {
+                    let condition = reported.get(&task).copied().unwrap_or_default();
                     state.store_task_condition(task, &status, condition)
                 });
-                operations.insert(task, operation);
+                conditions.insert(task, condition);
                 last.insert(task, status);
             }
         }
@@ -127,13 +126,8 @@ fn gather(state: &State, left: &mut Vec<PendingReport>) -> (LogEntry, Vec<onesho
     let changes = last
         .into_iter()
         .map(|(task, status)| Change::Observed { task, status })
-        .collect();
-    let entry = Entry {
-        changes,
-        ..Entry::default()
-    };
-    let operations = operations.into_values().flatten().collect();
-    (LogEntry::new(entry, operations), waiters)
+        .chain(conditions.into_values().flatten());
+    (Entry::new(changes.collect()), waiters)
 }
 
 fn size(status: &TaskStatus) -> usize {

@@ -26,7 +26,7 @@ use crate::raft::ProposeError;
 use crate::raft_store::{RaftStore, wall_time};
 use crate::routes::calls::RouteCalls;
 use crate::scaling::calls::ScalingCalls;
-use crate::state::{Change, Entry, Operation, Outcome, State};
+use crate::state::{Change, Entry, Outcome, State};
 use crate::streams::NodeChannels;
 use crate::volumes::calls::VolumeCalls;
 use crate::volumes::calls::standby::StandbyCalls;
@@ -169,9 +169,7 @@ impl Runner {
     async fn commit(&mut self, actions: Actions) {
         let store = &self.store;
         let is_whole = actions.plan.looked.is_some();
-        let plan = async {
-            actions.commits_plan && commit_plan(store, actions.plan, actions.plan_operations).await
-        };
+        let plan = async { actions.commits_plan && commit_plan(store, actions.plan).await };
         let proposals = actions.proposals.into_iter().map(|proposal| async move {
             let source = proposal.source.clone();
             (source, commit_proposal(store, proposal).await)
@@ -324,7 +322,7 @@ impl RunningCalls {
 async fn commit_proposal(store: &RaftStore, proposal: Proposal) -> Option<Outcome> {
     let (source, mut last) = (proposal.source, None);
     for entry in proposal.entries {
-        let outcome = match store.propose_with(entry.entry, entry.operations).await {
+        let outcome = match store.propose(entry).await {
             Ok(outcome) => outcome,
             Err(error @ (ProposeError::TooLarge(_) | ProposeError::Encode(_))) => {
                 tracing::warn!(?source, %error, "cannot commit a decision");
@@ -354,11 +352,11 @@ fn log_late_nodes(state: &State, plan: &Plan) {
 }
 
 /// Proposes a plan. Returns `false` if it was not committed; the next pass then plans from the current state.
-async fn commit_plan(store: &RaftStore, plan: Plan, operations: Vec<Operation>) -> bool {
+async fn commit_plan(store: &RaftStore, plan: Plan) -> bool {
     metrics().changes.observe(plan.changes.len() as f64);
     let changes = plan.changes.clone();
     let entry = plan.into_entry(store.now(), wall_time());
-    match store.propose_with(entry, operations).await {
+    match store.propose(entry).await {
         Ok(outcome) => {
             for dropped in outcome.dropped {
                 tracing::debug!(reason = %dropped.reason, "dropped a planned change that no longer applies");

@@ -11,9 +11,9 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
 use skep_proto::task::Task;
 
-use crate::decision::{Decisions, Observations, entry_with_operations};
+use crate::decision::{Decisions, Observations};
 use crate::plan::{RESTART_GRACE, SessionState, Unresponsive, node_loss};
-use crate::state::{Operation, State};
+use crate::state::{Change, Entry, State};
 
 /// Limits the response to a heartbeat. The nodes beyond it fail over as dead ones do.
 const MAX_SILENT_NODES: usize = 256;
@@ -81,7 +81,7 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
         .leading_since
         .after(node_loss::period(state));
 
-    let mut operations = Vec::new();
+    let mut changes = Vec::new();
     for node in asked {
         let since = state.serving_since(node);
         let grace = since.map(|since| since.after(RESTART_GRACE));
@@ -98,13 +98,13 @@ pub(super) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
             observed.reached.contains(&node) || is_presumed && !unreachable.contains(&node);
         let serves = is_away && answers && !has_left(observed, node);
         match (since, serves) {
-            (None, true) => operations.push(Operation::SetServing(node, Some(observed.now))),
+            (None, true) => changes.push(Change::SetServing(node, Some(observed.now))),
             (Some(_), false) if observed.now < informed_at => decisions.wake(informed_at),
-            (Some(_), false) => operations.push(Operation::SetServing(node, None)),
+            (Some(_), false) => changes.push(Change::SetServing(node, None)),
             _ => {}
         }
     }
-    if !operations.is_empty() {
-        decisions.propose("serving nodes", entry_with_operations(operations));
+    if !changes.is_empty() {
+        decisions.propose("serving nodes", Entry::new(changes));
     }
 }

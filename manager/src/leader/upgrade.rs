@@ -12,7 +12,7 @@ use skep_proto::node::{Node, Role};
 
 use crate::plan::level;
 use crate::raft_store::RaftStore;
-use crate::state::{Change, Entry, LogEntry};
+use crate::state::{Change, Entry};
 
 /// Delay before the next attempt if no entry is applied meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -64,7 +64,7 @@ pub(crate) async fn record_release(store: &RaftStore, known: &Node, level: u32, 
 }
 
 /// A failure needs no handling: the loop tries again, and so does a node that got no session.
-async fn commit(store: &RaftStore, entry: LogEntry) {
+async fn commit(store: &RaftStore, entry: Entry) {
     if let Err(error) = store.propose_unchecked(entry).await {
         tracing::debug!(%error, "cannot upgrade the state yet");
     }

@@ -8,7 +8,7 @@ use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::time::ClusterTime;
 
 use super::{ended, entering};
-use crate::state::{Operation, State, Stop, Turn, TurnPhase};
+use crate::state::{Change, State, Stop, Turn, TurnPhase};
 
 pub(crate) struct TurnRequest {
     pub(crate) id: RequestId,
@@ -40,13 +40,13 @@ pub(crate) fn queue(
     state: &State,
     request: TurnRequest,
     now: ClusterTime,
-) -> Result<Operation, InProgress> {
+) -> Result<Change, InProgress> {
     let old = state.turn(request.node);
     let replaces = |old: &Turn| request.force && !old.force && old.phase < TurnPhase::Granted;
     if old.is_some_and(|old| old.is_open() && !replaces(old)) {
         return Err(InProgress(state.host(request.node)));
     }
-    Ok(Operation::PutTurn(Arc::new(Turn {
+    Ok(Change::PutTurn(Arc::new(Turn {
         node: request.node,
         id: request.id,
         version: old.map_or(0, |old| old.version),
@@ -65,7 +65,7 @@ pub(crate) fn queue(
 }
 
 /// Returns `None` if the step does not fit the phase, as when it is repeated.
-pub(crate) fn advance(turn: &Turn, step: ClientStep, now: ClusterTime) -> Option<Operation> {
+pub(crate) fn advance(turn: &Turn, step: ClientStep, now: ClusterTime) -> Option<Change> {
     let next = match (step, turn.phase) {
         (ClientStep::Claim, TurnPhase::Ready) => entering(turn, TurnPhase::Claimed, now),
         (ClientStep::Extend, TurnPhase::Granted) => entering(turn, TurnPhase::Granted, now),
@@ -75,5 +75,5 @@ pub(crate) fn advance(turn: &Turn, step: ClientStep, now: ClusterTime) -> Option
         }
         _ => return None,
     };
-    Some(Operation::PutTurn(Arc::new(next)))
+    Some(Change::PutTurn(Arc::new(next)))
 }

@@ -82,7 +82,7 @@ fn request(world: &mut World, node: u128, stop: Stop, force: bool) {
         timeout: Duration::from_secs(200),
         with_image_volumes: BTreeSet::new(),
     };
-    world.operate(requests::queue(&world.state, request, world.facts.now).unwrap());
+    world.change(requests::queue(&world.state, request, world.facts.now).unwrap());
 }
 
 fn phase(world: &World, node: u128) -> TurnPhase {
@@ -94,7 +94,7 @@ fn claim(world: &mut World, node: u128) -> TurnPhase {
     for _ in 0..20 {
         let turn = world.state.turn(NodeId::new(node)).unwrap();
         if let Some(operation) = requests::advance(turn, ClientStep::Claim, world.facts.now) {
-            world.operate(operation);
+            world.change(operation);
         }
         world.run(1);
     }
@@ -205,7 +205,7 @@ fn a_stopped_service_waits_for_a_volume_that_has_vanished() {
     scale(&mut world, 0);
 
     let names = vec!["rows".to_owned()];
-    world.operate(VolumeOperation::Vanished { node: FIRST, names }.into());
+    world.change(VolumeOperation::Vanished { node: FIRST, names }.into());
     scale(&mut world, 1);
     assert!(hosts(&world).is_empty());
 

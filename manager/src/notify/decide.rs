@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use skep_proto::time::ClusterTime;
 
-use crate::decision::{Call, CallId, Decisions, Observations, entry_with_operations};
+use crate::decision::{Call, CallId, Decisions, Observations};
 use crate::problems::kind;
 use crate::state::webhooks::{Announcement, Message, Webhook, WebhookFormat, Webhooks};
-use crate::state::{Problem, ProblemKey, Severity, State, WebhookChange};
+use crate::state::{Entry, Problem, ProblemKey, Severity, State, WebhookChange};
 
 /// How long an end must hold, and how long a message waits for related changes. A webhook with a short delay has half of that.
 const MAX_SETTLE: Duration = Duration::from_secs(15);
@@ -108,8 +108,8 @@ fn deliver(
 }
 
 fn put(name: &str, webhook: Webhook, decisions: &mut Decisions) {
-    let operation = WebhookChange::operation(name, Some(webhook));
-    decisions.propose("notify", entry_with_operations(vec![operation]));
+    let change = WebhookChange::change(name, Some(webhook));
+    decisions.propose("notify", Entry::new(vec![change]));
 }
 
 impl Memory {

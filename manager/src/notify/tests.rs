@@ -14,7 +14,7 @@ use super::payload::{Detail, Event, render};
 use crate::decision::{CallError, CallId, ErrorKind, Output};
 use crate::problems::tests::add_webhook;
 use crate::problems::tests::world::{START_MS, World, spec};
-use crate::record::{decode_snapshot_object, encode_snapshot_object};
+use crate::record::{decode_object, encode_object};
 use crate::state::webhooks::{Message, WebhookFormat};
 use crate::state::{Change, Problem, ProblemKey, Severity, State};
 
@@ -167,10 +167,9 @@ fn messages_wait_for_the_receiver_through_a_snapshot_and_an_election() {
     assert!((3..12).contains(&refused.len()), "{}", refused.len());
     assert!(refused.iter().all(|message| *message == refused[0]));
 
-    let objects = world.state.snapshot_objects();
-    let objects =
-        objects.map(|object| decode_snapshot_object(&encode_snapshot_object(&object)).unwrap());
-    world.state = State::from_snapshot(Vec::from_iter(objects));
+    let objects = world.state.objects();
+    let objects = objects.map(|object| decode_object(&encode_object(&object)).unwrap());
+    world.state = State::from_objects(Vec::from_iter(objects));
     world.elect();
     let delivered = attempts(&mut world, 60, true);
     assert_eq!(outline(&delivered), ["+node-down", "-node-down"]);

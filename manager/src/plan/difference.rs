@@ -21,7 +21,15 @@ const CONDITION_SIZE: usize = 48;
 
 /// Returns the draft's differences from the base, limited to what fits in one entry.
 pub(super) fn finish(draft: Draft<'_>) -> Plan {
+    let conditions = draft
+        .update_conditions
+        .iter()
+        .filter_map(|(id, condition)| {
+            let service = draft.state.service(*id)?;
+            draft.base.store_update_condition(service, *condition)
+        });
     let mut plan = Plan {
+        conditions: conditions.collect(),
         wake_at: draft.wake_at,
         late: draft.late.clone(),
         ..Plan::default()

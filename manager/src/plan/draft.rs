@@ -360,14 +360,7 @@ fn key_of(change: &Change) -> Option<Key> {
             network, address, ..
         } => Key::Endpoint(*network, *address),
         Change::DropContent { file, revision } => Key::Content(*file, *revision),
-        Change::DeleteNode { .. }
-        | Change::DeleteNetwork { .. }
-        | Change::PutDrill(_)
-        | Change::PutFile { .. }
-        | Change::DeleteFile { .. }
-        | Change::PutToken(_)
-        | Change::DeleteToken { .. }
-        | Change::PutImage(_)
-        | Change::DeleteImage { .. } => return None,
+        // A plan has no other changes.
+        _ => return None,
     })
 }

@@ -14,7 +14,7 @@ use skep_proto::node::Node;
 use skep_proto::spec::Protocol;
 
 use crate::state::legacy::Release;
-use crate::state::{EncryptionSetting, Operation, State};
+use crate::state::{Change, EncryptionSetting, State};
 
 /// The number of nodes that a message names.
 const MAX_NAMED: usize = 5;
@@ -56,9 +56,9 @@ pub(crate) enum Refusal {
     Port { port: u16, service: String },
 }
 
-/// Returns the operation that stores a user's request, or `None` if the setting has that value. A request for
+/// Returns the change that stores a user's request, or `None` if the setting has that value. A request for
 /// cleartext is stored also in a cluster that has never been encrypted.
-pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Operation>, Refusal> {
+pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Change>, Refusal> {
     let setting = state.encryption();
     if setting.enabled == enabled && setting.version > 0 {
         return Ok(None);
@@ -69,7 +69,7 @@ pub(crate) fn request(state: &State, enabled: bool) -> Result<Option<Operation>,
         check_ports(state)?;
     }
     let setting = EncryptionSetting { enabled, ..setting };
-    Ok(Some(Operation::SetEncryption(setting)))
+    Ok(Some(Change::SetEncryption(setting)))
 }
 
 /// Whether the traffic between the nodes has to be encrypted, once a node at `joining` has joined them.
@@ -82,9 +82,9 @@ pub(crate) fn is_needed(state: &State, joining: Option<IpAddr>) -> bool {
     has_peers && !state.encryption().allows_cleartext() && addresses.any(is_public)
 }
 
-/// Returns the operation that turns encryption on for nodes that have got public addresses otherwise than by a join: under
+/// Returns the change that turns encryption on for nodes that have got public addresses otherwise than by a join: under
 /// an earlier release, or by a change of address. It waits for the upgrade of the managers, which restarts daemons.
-fn turn_on(state: &State) -> Option<Operation> {
+fn turn_on(state: &State) -> Option<Change> {
     let is_upgraded = state.cluster()?.feature_level >= KNOWN;
     if state.encryption().enabled || !is_upgraded || !is_needed(state, None) {
         return None;
@@ -129,14 +129,14 @@ fn first_few(mut texts: impl Iterator<Item = String>) -> Vec<String> {
     named
 }
 
-/// Returns the operation that starts the next stage, once that is safe.
-pub(crate) fn advance(state: &State, reports: &EncryptionReports) -> Option<Operation> {
+/// Returns the change that starts the next stage, once that is safe.
+pub(crate) fn advance(state: &State, reports: &EncryptionReports) -> Option<Change> {
     let setting = state.encryption();
     let Some(stage) = setting.next_stage() else {
         return turn_on(state);
     };
     let is_safe = obstacles(state, reports).next().is_none();
-    is_safe.then_some(Operation::SetEncryption(EncryptionSetting {
+    is_safe.then_some(Change::SetEncryption(EncryptionSetting {
         stage,
         ..setting
     }))

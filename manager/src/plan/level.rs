@@ -7,7 +7,7 @@ use skep_proto::level::{KNOWN, MINIMUM, MINIMUM_VERSION};
 use skep_proto::node::Node;
 
 use super::draft::Draft;
-use crate::state::{Change, Entry, LogEntry, Operation, State, VolumeOperation};
+use crate::state::{Change, Entry, State, VolumeOperation};
 
 /// Why a state that an old release has stored cannot be changed yet.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -46,20 +46,15 @@ pub fn check(state: &State) -> Result<(), UpgradePending> {
 }
 
 /// Returns the entry that brings the state of an old release to a supported level, once all managers can read it.
-pub fn upgrade(state: &State) -> Option<LogEntry> {
+pub fn upgrade(state: &State) -> Option<Entry> {
     if check(state) != Err(UpgradePending::Soon) {
         return None;
     }
-    let entry = Entry {
-        atomic: true,
-        changes: Vec::from_iter(raised(state)),
-        ..Entry::default()
-    };
-    Some(LogEntry::new(entry, migrations(state)))
+    Some(Entry::atomic(Vec::from_iter(raised(state))).with(migrations(state)))
 }
 
-/// Returns the operations that go with raising the level of `state` to a supported one.
-pub(crate) fn migrations(state: &State) -> Vec<Operation> {
+/// Returns the changes that go with raising the level of `state` to a supported one.
+pub(crate) fn migrations(state: &State) -> Vec<Change> {
     let enable = VolumeOperation::Enable(None);
     Vec::from_iter((!state.records_volumes()).then(|| enable.into()))
 }

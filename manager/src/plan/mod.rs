@@ -69,7 +69,7 @@ use std::collections::BTreeSet;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use crate::state::{Change, Entry, Mark, Operation, State};
+use crate::state::{Change, Entry, Mark, State};
 use draft::Draft;
 use routes::ProxyReports;
 use stop::Conditions;
@@ -111,6 +111,8 @@ pub const MAX_PASS_OBJECTS: usize = 4096;
 pub struct Plan {
     /// The changes, in the order in which they must be applied.
     pub changes: Vec<Change>,
+    /// The conditions of the updates that `changes` advance. They need no entry without those.
+    pub conditions: Vec<Change>,
     /// All changes up to this index have been processed. `None` if the pass was truncated or one of its changes was
     /// rejected; the marks are then kept.
     pub looked: Option<u64>,
@@ -127,8 +129,7 @@ impl Plan {
             time,
             wall,
             looked: self.looked,
-            changes: self.changes,
-            ..Entry::default()
+            ..Entry::new(self.changes).with(self.conditions)
         }
     }
 }
@@ -174,16 +175,6 @@ impl<'a> Inputs<'a> {
 
 /// Plans the changes of tasks. [`Scope::Marked`] gives the same result as [`Scope::Full`].
 pub(crate) fn pass(scope: Scope, state: &State, inputs: Inputs<'_>, ids: &mut Ids) -> Plan {
-    pass_with_operations(scope, state, inputs, ids).0
-}
-
-/// Also returns the operations that belong into the plan's entry.
-pub(crate) fn pass_with_operations(
-    scope: Scope,
-    state: &State,
-    inputs: Inputs<'_>,
-    ids: &mut Ids,
-) -> (Plan, Vec<Operation>) {
     let settings_changed = state
         .marks()
         .any(|(mark, at)| mark == Mark::Cluster && at > inputs.liveness.looked);
@@ -231,11 +222,5 @@ pub(crate) fn pass_with_operations(
 
     // Schedule another pass if this one reached its limit, in whichever step.
     draft.full();
-    let conditions = draft.update_conditions.iter();
-    let operations = conditions
-        .filter_map(|(id, condition)| {
-            state.store_update_condition(draft.state.service(*id)?, *condition)
-        })
-        .collect();
-    (difference::finish(draft), operations)
+    difference::finish(draft)
 }

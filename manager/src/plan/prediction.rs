@@ -104,8 +104,10 @@ fn settled(state: &State, seen: &Liveness, start: ClusterTime, lost: &BTreeSet<N
     }
     for _ in 0..MAX_PASSES {
         let inputs = Inputs::at(now, &seen);
-        let pass = super::pass(Scope::Marked, &state, inputs, &mut ids);
+        let mut pass = super::pass(Scope::Marked, &state, inputs, &mut ids);
         let wake_at = pass.wake_at.filter(|it| it.since(start) <= HORIZON);
+        // A prediction follows only the tasks.
+        pass.conditions.clear();
         let mut entry: Entry = pass.into_entry(now, wall);
         if entry.changes.is_empty() {
             entry.changes = state.tasks().filter_map(|it| report(&state, it)).collect();

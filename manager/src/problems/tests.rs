@@ -127,7 +127,7 @@ fn run_job(world: &mut World) {
         (world.facts.now, world.facts.wall),
     );
     let started = crate::cron::start(&world.state, &world.service("app"), request, now);
-    world.operate(started.unwrap().unwrap());
+    world.change(started.unwrap().unwrap());
 }
 
 fn fix_image(world: &mut World) {
@@ -169,7 +169,7 @@ fn put_certificate(world: &mut World, days_left: u64) {
         issued: Some(Issued::new(Content::new(vec![1]), start, end)),
         ..Certificate::clone(&old)
     };
-    world.operate(RouteOperation::PutCertificate(HOST.to_owned(), Arc::new(record)).into());
+    world.change(RouteOperation::PutCertificate(HOST.to_owned(), Arc::new(record)).into());
 }
 
 fn create_https_route(world: &mut World) {
@@ -214,7 +214,7 @@ pub(crate) fn add_webhook(world: &mut World, format: WebhookFormat) {
         announced: Default::default(),
         queue: Vec::new(),
     };
-    world.operate(WebhookChange::operation("team", Some(webhook)));
+    world.change(WebhookChange::change("team", Some(webhook)));
 }
 
 const OF_NODES: &[Case] = &[
@@ -595,7 +595,7 @@ const OF_OTHER_OBJECTS: &[Case] = &[
                 .failing_webhooks
                 .insert("team".to_owned(), Failure { since, error });
         },
-        |world| world.operate(WebhookChange::operation("team", None)),
+        |world| world.change(WebhookChange::change("team", None)),
     ),
 ];
 

@@ -32,15 +32,9 @@ impl Replicated for State {
         record::decode_entry(&bytes).map_err(|error| CodecFailure(error.to_string()))
     }
 
-    fn apply_encoded(&mut self, index: u64, bytes: Bytes) -> Result<Outcome, CodecFailure> {
-        let entry =
-            record::decode_log_entry(&bytes).map_err(|error| CodecFailure(error.to_string()))?;
-        Ok(self.apply_log_entry(index, &entry))
-    }
-
     fn encode_snapshot(&self, out: &mut dyn Write) -> io::Result<()> {
-        for object in self.snapshot_objects() {
-            let bytes = record::encode_snapshot_object(&object);
+        for object in self.objects() {
+            let bytes = record::encode_object(&object);
             let len = u32::try_from(bytes.len()).map_err(io::Error::other)?;
             out.write_all(&len.to_le_bytes())?;
             out.write_all(&bytes)?;
@@ -52,10 +46,10 @@ impl Replicated for State {
     fn decode_snapshot(input: &mut dyn Read) -> io::Result<Self> {
         let mut objects = Vec::new();
         while let Some(bytes) = skep_proto::state_file::next_object(input)? {
-            let object = record::decode_snapshot_object(&bytes)
+            let object = record::decode_object(&bytes)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error.to_string()))?;
             objects.push(object);
         }
-        Ok(Self::from_snapshot(objects))
+        Ok(Self::from_objects(objects))
     }
 }

@@ -41,7 +41,7 @@ pub trait Replicated: Clone + Default + Send + Sync + 'static {
     fn encode_entry(entry: &Self::Entry) -> Result<Bytes, CodecFailure>;
     /// Decodes an entry; fails on anything unknown to this version.
     fn decode_entry(bytes: Bytes) -> Result<Self::Entry, CodecFailure>;
-    /// Decodes and applies the entry at `index`. A state overrides this if its log also holds newer kinds of entry.
+    /// Decodes and applies the entry at `index`.
     fn apply_encoded(&mut self, index: u64, bytes: Bytes) -> Result<Self::Outcome, CodecFailure> {
         Ok(self.apply(index, &Self::decode_entry(bytes)?))
     }

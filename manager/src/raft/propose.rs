@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use openraft::raft::ClientWriteResponse;
 use tokio::time::Instant;
@@ -78,14 +77,7 @@ impl<S: Replicated> Consensus<S> {
     /// # Errors
     /// See [`ProposeError`]; all errors except `Unknown` and `Ended` mean that nothing was written.
     pub async fn propose(&self, entry: &S::Entry) -> Result<Proposed<S::Outcome>, ProposeError> {
-        self.propose_encoded(S::encode_entry(entry)?).await
-    }
-
-    /// Like [`Self::propose`], for anything that [`Replicated::apply_encoded`] accepts.
-    pub(crate) async fn propose_encoded(
-        &self,
-        bytes: Bytes,
-    ) -> Result<Proposed<S::Outcome>, ProposeError> {
+        let bytes = S::encode_entry(entry)?;
         if bytes.len() > MAX_ENTRY_LEN.min(self.0.log.max_command()) {
             return Err(ProposeError::TooLarge(bytes.len()));
         }

@@ -145,3 +145,10 @@ pub(super) fn read_update(
     };
     Ok((wire::id(&record.service, "condition.service")?, condition))
 }
+
+pub(super) fn write_serving(node: NodeId, since: Option<ClusterTime>) -> stored::ServingNode {
+    stored::ServingNode {
+        node: node.to_bytes(),
+        since_ms: since.map(ClusterTime::millis),
+    }
+}

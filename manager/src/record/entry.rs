@@ -3,6 +3,7 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use prost::Message;
 use skep_proto::file::{Content, File};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId, TokenId};
 use skep_proto::time::{ClusterTime, WallTime};
@@ -12,11 +13,48 @@ use skep_proto::wire::{
     with_auth,
 };
 
-use super::patch;
+use super::{
+    RecordError, access, backups, conditions, encryption, jobs, patch, routes, stacks, stored,
+    turns, volumes, webhooks,
+};
 use crate::state::{Answer, Change, Entry};
 
-pub(super) fn write(entry: &Entry) -> wire::Entry {
-    wire::Entry {
+/// The two lists in which changes are stored. The second has those for which [`Change::applies_last`] holds.
+#[derive(Default)]
+struct StoredChanges {
+    changes: Vec<wire::Change>,
+    operations: Vec<stored::Operation>,
+}
+
+impl StoredChanges {
+    fn change(&mut self, change: Wire) {
+        let change = Some(change);
+        self.changes.push(wire::Change { change });
+    }
+
+    fn operation(&mut self) -> &mut stored::Operation {
+        self.operations.push_mut(stored::Operation::default())
+    }
+}
+
+/// The bytes that a change adds to an entry.
+pub fn change_size(change: &Change) -> usize {
+    let mut stored = StoredChanges::default();
+    write_change(change, &mut stored);
+
+    let changes = stored.changes.iter().map(Message::encoded_len);
+    let operations = stored.operations.iter().map(Message::encoded_len);
+    let length = changes.chain(operations).sum();
+    1 + prost::length_delimiter_len(length) + length
+}
+
+pub(super) fn write(entry: &Entry) -> (wire::Entry, Vec<stored::Operation>) {
+    let mut stored = StoredChanges::default();
+    for change in &entry.changes {
+        write_change(change, &mut stored);
+    }
+
+    let message = wire::Entry {
         time_ms: entry.time.millis(),
         wall_ms: entry.wall.unix_millis(),
         request: entry.request.map(WireId::to_bytes),
@@ -24,20 +62,20 @@ pub(super) fn write(entry: &Entry) -> wire::Entry {
         looked: entry.looked,
         atomic: entry.atomic,
         by: entry.by.clone(),
-        changes: entry
-            .changes
-            .iter()
-            .map(|change| wire::Change {
-                change: Some(write_change(change)),
-            })
-            .collect(),
-    }
+        changes: stored.changes,
+    };
+    (message, stored.operations)
 }
 
-pub(super) fn read(from: wire::Entry) -> Result<Entry, WireError> {
+pub(super) fn read(
+    from: wire::Entry,
+    operations: Vec<stored::Operation>,
+) -> Result<Entry, RecordError> {
     let changes = from.changes.into_iter().enumerate().map(|(at, change)| {
-        read_change(change).map_err(|error| error.within(format_args!("changes[{at}]")))
+        read_change(change)
+            .map_err(|error| RecordError::Field(error.within(format_args!("changes[{at}]"))))
     });
+    let changes = changes.chain(operations.into_iter().map(read_operation));
     Ok(Entry {
         time: ClusterTime::from_millis(from.time_ms),
         wall: WallTime::from_unix_millis(from.wall_ms),
@@ -93,74 +131,115 @@ fn versioned<T: WireId>(id: T, version: u64) -> wire::VersionedId {
     }
 }
 
-pub(super) fn write_change(change: &Change) -> Wire {
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of change")]
+fn write_change(change: &Change, to: &mut StoredChanges) {
     match change {
-        Change::PutCluster(cluster) => Wire::PutCluster(Box::new(cluster.as_ref().into())),
-        Change::PutNode(node) => Wire::PutNode(Box::new(node.as_ref().into())),
-        Change::DeleteNode { node, version } => Wire::DeleteNode(versioned(*node, *version)),
-        Change::Turned { node, status } => Wire::Turned(wire::Turned {
+        Change::PutCluster(cluster) => {
+            to.change(Wire::PutCluster(Box::new(cluster.as_ref().into())))
+        }
+        Change::PutNode(node) => to.change(Wire::PutNode(Box::new(node.as_ref().into()))),
+        Change::DeleteNode { node, version } => {
+            to.change(Wire::DeleteNode(versioned(*node, *version)))
+        }
+        Change::Turned { node, status } => to.change(Wire::Turned(wire::Turned {
             node: node.to_bytes(),
             status: Some(status.into()),
-        }),
-        Change::GaveIngress { node, address } => write_gateway(*node, *address),
-        Change::PutService(service) => Wire::PutService(Box::new(with_auth(service))),
-        Change::Revised { service, kept } => Wire::Revised(Box::new(wire::Revised {
+        })),
+        Change::GaveIngress { node, address } => to.change(write_gateway(*node, *address)),
+        Change::PutService(service) => to.change(Wire::PutService(Box::new(with_auth(service)))),
+        Change::Revised { service, kept } => to.change(Wire::Revised(Box::new(wire::Revised {
             service: Some(with_auth(service)),
             kept: kept.clone(),
-        })),
-        Change::PatchService(it) => Wire::PatchService(Box::new(patch::write(it))),
+        }))),
+        Change::PatchService(it) => to.change(Wire::PatchService(Box::new(patch::write(it)))),
         Change::Progressed {
             service,
             version,
             update,
-        } => Wire::Progressed(wire::Progressed {
+        } => to.change(Wire::Progressed(wire::Progressed {
             service: service.to_bytes(),
             version: *version,
             update: Some(update.as_ref().into()),
-        }),
+        })),
         Change::DeleteService { service, version } => {
-            Wire::DeleteService(versioned(*service, *version))
+            to.change(Wire::DeleteService(versioned(*service, *version)))
         }
-        Change::PutTask(task) => Wire::PutTask(task.as_ref().into()),
-        Change::DeleteTask { task, version } => Wire::DeleteTask(versioned(*task, *version)),
-        Change::SetDesired { task, desired } => Wire::SetDesired(wire::SetDesired {
+        Change::PutTask(task) => to.change(Wire::PutTask(task.as_ref().into())),
+        Change::DeleteTask { task, version } => {
+            to.change(Wire::DeleteTask(versioned(*task, *version)))
+        }
+        Change::SetDesired { task, desired } => to.change(Wire::SetDesired(wire::SetDesired {
             task: task.to_bytes(),
             desired: wire::TaskState::from(*desired).into(),
-        }),
-        Change::Replaced { task, revision } => Wire::Replaced(wire::Replaced {
+        })),
+        Change::Replaced { task, revision } => to.change(Wire::Replaced(wire::Replaced {
             task: task.to_bytes(),
             revision: *revision,
-        }),
-        Change::Observed { task, status } => Wire::Observed(wire::Observed {
+        })),
+        Change::Observed { task, status } => to.change(Wire::Observed(wire::Observed {
             task: task.to_bytes(),
             status: Some(status.into()),
-        }),
-        Change::Drained { task } => Wire::Drained(task.to_bytes()),
-        Change::Released { task } => Wire::Released(task.to_bytes()),
-        Change::PutNetwork(network) => Wire::PutNetwork(network.as_ref().into()),
+        })),
+        Change::Drained { task } => to.change(Wire::Drained(task.to_bytes())),
+        Change::Released { task } => to.change(Wire::Released(task.to_bytes())),
+        Change::PutNetwork(network) => to.change(Wire::PutNetwork(network.as_ref().into())),
         Change::DeleteNetwork { network, version } => {
-            Wire::DeleteNetwork(versioned(*network, *version))
+            to.change(Wire::DeleteNetwork(versioned(*network, *version)))
         }
-        Change::PutEndpoint(it) => Wire::PutEndpoint(it.as_ref().into()),
+        Change::PutEndpoint(it) => to.change(Wire::PutEndpoint(it.as_ref().into())),
         Change::DeleteEndpoint {
             network,
             address,
             version,
-        } => write_address(*network, *address, *version),
-        Change::PutFile { file, content } => write_file(file, content.as_ref()),
-        Change::DeleteFile { file, version } => Wire::DeleteFile(wire::VersionedFile {
+        } => to.change(write_address(*network, *address, *version)),
+        Change::PutFile { file, content } => to.change(write_file(file, content.as_ref())),
+        Change::DeleteFile { file, version } => to.change(Wire::DeleteFile(wire::VersionedFile {
             id: Some((*file).into()),
             version: *version,
-        }),
-        Change::DropContent { file, revision } => Wire::DropContent(wire::FileRevisionKey {
-            file: Some((*file).into()),
-            revision: *revision,
-        }),
-        Change::PutToken(stored) => Wire::PutToken(stored.as_ref().into()),
-        Change::DeleteToken { token, version } => Wire::DeleteToken(versioned(*token, *version)),
-        Change::PutDrill(drill) => Wire::PutDrill(Box::new(drill.as_ref().into())),
-        Change::PutImage(image) => Wire::PutImage(image.as_ref().into()),
-        Change::DeleteImage { name } => Wire::DeleteImage(name.clone()),
+        })),
+        Change::DropContent { file, revision } => {
+            to.change(Wire::DropContent(wire::FileRevisionKey {
+                file: Some((*file).into()),
+                revision: *revision,
+            }))
+        }
+        Change::PutToken(stored) => to.change(Wire::PutToken(stored.as_ref().into())),
+        Change::DeleteToken { token, version } => {
+            to.change(Wire::DeleteToken(versioned(*token, *version)))
+        }
+        Change::PutDrill(drill) => to.change(Wire::PutDrill(Box::new(drill.as_ref().into()))),
+        Change::PutImage(image) => to.change(Wire::PutImage(image.as_ref().into())),
+        Change::DeleteImage { name } => to.change(Wire::DeleteImage(name.clone())),
+        Change::Volume(it) => to.operation().volume = Some(volumes::write_operation(it)),
+        Change::PutJob(service, job) => to.operation().job = Some(jobs::write(*service, job)),
+        Change::AllowFailureLogs(token) => {
+            to.operation().failure_log_token = Some(token.to_bytes())
+        }
+        Change::SetSuspended(token, suspended) => {
+            to.operation().token_suspension = Some(access::write_suspension(*token, *suspended))
+        }
+        Change::AddCapacityDrill(drill) => to.operation().capacity_drill = Some(drill.into()),
+        Change::FilterAllPorts => to.operation().filter_all_ports = true,
+        Change::Route(it) => to.operation().route = Some(routes::write(it)),
+        Change::SetServing(node, since) => {
+            to.operation().serving_node = Some(conditions::write_serving(*node, *since))
+        }
+        Change::SetEncryption(setting) => {
+            to.operation().encryption = Some(encryption::write(*setting))
+        }
+        Change::Webhook(change) => to.operation().webhook = Some(webhooks::write(change)),
+        Change::Backup(change) => to.operation().backup = Some(backups::write(change)),
+        Change::SetCondition(node, condition) => {
+            to.operation().node_condition = Some(conditions::write(*node, condition))
+        }
+        Change::PutTurn(turn) => to.operation().turn = Some(turns::write(turn)),
+        Change::Stack(change) => to.operation().stack = Some(stacks::write(&change.0)),
+        Change::SetTaskCondition(task, condition) => {
+            to.operation().task_condition = Some(conditions::write_task(*task, *condition))
+        }
+        Change::SetUpdateCondition(service, condition) => {
+            to.operation().update_condition = Some(conditions::write_update(*service, *condition))
+        }
     }
 }
 
@@ -265,6 +344,64 @@ fn read_change(from: wire::Change) -> Result<Change, WireError> {
         Wire::PutImage(image) => Change::PutImage(Arc::new(convert(image, "put_image")?)),
         Wire::DeleteImage(name) => Change::DeleteImage { name },
     })
+}
+
+fn read_operation(stored: stored::Operation) -> Result<Change, RecordError> {
+    if let Some(job) = stored.job {
+        let (service, job) = jobs::read(job)?;
+        return Ok(Change::PutJob(service, job));
+    }
+    if let Some(token) = stored.failure_log_token {
+        return Ok(Change::AllowFailureLogs(id(&token, "token")?));
+    }
+    if let Some(record) = stored.token_suspension {
+        let token = id(&record.token, "token")?;
+        return Ok(Change::SetSuspended(token, record.suspended));
+    }
+    if let Some(drill) = stored.capacity_drill {
+        return Ok(Change::AddCapacityDrill(drill.into()));
+    }
+    if stored.filter_all_ports {
+        return Ok(Change::FilterAllPorts);
+    }
+    if let Some(record) = stored.stack {
+        return Ok(stacks::read(record)?.into_change());
+    }
+    if let Some(record) = stored.turn {
+        return Ok(Change::PutTurn(turns::read(record)?));
+    }
+    if let Some(record) = stored.route {
+        return Ok(routes::read(record)?.into());
+    }
+    if let Some(record) = stored.encryption {
+        return Ok(Change::SetEncryption(encryption::read(record)));
+    }
+    if let Some(record) = stored.webhook {
+        return Ok(Change::Webhook(webhooks::read(record)?));
+    }
+    if let Some(record) = stored.backup {
+        return Ok(Change::Backup(backups::read(record)?));
+    }
+    if let Some(record) = stored.node_condition {
+        let (node, condition) = conditions::read(&record)?;
+        return Ok(Change::SetCondition(node, condition));
+    }
+    if let Some(record) = stored.task_condition {
+        let (task, condition) = conditions::read_task(&record)?;
+        return Ok(Change::SetTaskCondition(task, condition));
+    }
+    if let Some(record) = stored.update_condition {
+        let (service, condition) = conditions::read_update(&record)?;
+        return Ok(Change::SetUpdateCondition(service, condition));
+    }
+    if let Some(record) = stored.serving_node {
+        let since = record.since_ms.map(ClusterTime::from_millis);
+        return Ok(Change::SetServing(id(&record.node, "node")?, since));
+    }
+    let volume = stored
+        .volume
+        .ok_or_else(|| super::unknown_kind("operation"))?;
+    Ok(volumes::read_operation(volume)?.into())
 }
 
 fn revised(from: wire::Revised) -> Result<Change, WireError> {

@@ -10,16 +10,16 @@ use skep_proto::wire::{
 };
 
 use super::entry::{read_answer, write_answer};
-use crate::state::{AppliedRequest, Mark, Meta, Object, Restarts, TaskTimes};
+use super::stored::record::Content;
+use super::{
+    RecordError, access, backups, conditions, encryption, jobs, routes, stacks, turns, volumes,
+    webhooks,
+};
+use crate::state::{AppliedRequest, Mark, Meta, Object, Restarts, StackChange, TaskTimes};
 
-pub(super) fn write(object: &Object) -> wire::Object {
-    wire::Object {
-        object: Some(write_kind(object)),
-    }
-}
-
-fn write_kind(object: &Object) -> Wire {
-    match object {
+#[expect(clippy::too_many_lines, reason = "one arm for each kind of object")]
+pub(super) fn write(object: &Object) -> Content {
+    let object = match object {
         Object::Meta(meta) => Wire::Meta(write_meta(meta)),
         Object::Cluster(cluster) => Wire::Cluster(cluster.as_ref().into()),
         Object::Node(node) => Wire::Node(node.as_ref().into()),
@@ -75,10 +75,97 @@ fn write_kind(object: &Object) -> Wire {
             index: *index,
             place: Some(write_mark(mark)),
         }),
-    }
+
+        // These are fields of the record itself.
+        Object::FailureLogToken(token) => return Content::FailureLogToken(token.to_bytes()),
+        Object::SuspendedToken(token) => {
+            return Content::TokenSuspension(access::write_suspension(*token, true));
+        }
+        Object::UnfilteredPort(port) => return Content::UnfilteredPort(access::write_port(*port)),
+        Object::Encryption(setting) => return Content::Encryption(encryption::write(*setting)),
+        Object::Route(record) => return Content::Route(routes::write(record)),
+        Object::Webhook(record) => return Content::Webhook(webhooks::write(record)),
+        Object::Backup(record) => return Content::Backup(backups::write(record)),
+        Object::ServingNode(node, since) => {
+            return Content::ServingNode(conditions::write_serving(*node, Some(*since)));
+        }
+        Object::NodeCondition(node, condition) => {
+            return Content::NodeCondition(conditions::write(*node, condition));
+        }
+        Object::TaskCondition(task, condition) => {
+            return Content::TaskCondition(conditions::write_task(*task, *condition));
+        }
+        Object::UpdateCondition(service, condition) => {
+            return Content::UpdateCondition(conditions::write_update(*service, *condition));
+        }
+        Object::CapacityDrill(drill) => return Content::CapacityDrill(drill.into()),
+        Object::Turn(turn) => return Content::Turn(turns::write(turn)),
+        Object::Stack(record) => return Content::Stack(stacks::write(&record.0)),
+        Object::VolumeSettings(settings) => {
+            return Content::VolumeSettings(volumes::write_settings(settings));
+        }
+        Object::Volume(name, volume) => {
+            return Content::Volume(volumes::write_volume(name, volume));
+        }
+        Object::Job(service, job) => return Content::Job(jobs::write(*service, job)),
+    };
+    let object = Some(object);
+    Content::Object(Box::new(wire::Object { object }))
 }
 
-pub(super) fn read(from: wire::Object) -> Result<Object, WireError> {
+pub(super) fn read(content: Option<Content>) -> Result<Object, RecordError> {
+    Ok(match content {
+        Some(Content::Object(object)) => read_object(*object)?,
+        Some(Content::FailureLogToken(token)) => Object::FailureLogToken(id(&token, "token")?),
+        Some(Content::TokenSuspension(record)) => {
+            Object::SuspendedToken(id(&record.token, "token")?)
+        }
+        Some(Content::UnfilteredPort(record)) => {
+            Object::UnfilteredPort(access::read_port(&record)?)
+        }
+        Some(Content::Encryption(record)) => Object::Encryption(encryption::read(record)),
+        Some(Content::Route(record)) => Object::Route(routes::read(record)?),
+        Some(Content::Webhook(record)) => Object::Webhook(webhooks::read(record)?),
+        Some(Content::Backup(record)) => Object::Backup(backups::read(record)?),
+        Some(Content::ServingNode(record)) => {
+            let since = ClusterTime::from_millis(record.since_ms());
+            Object::ServingNode(id(&record.node, "node")?, since)
+        }
+        Some(Content::NodeCondition(record)) => {
+            let (node, condition) = conditions::read(&record)?;
+            Object::NodeCondition(node, condition)
+        }
+        Some(Content::TaskCondition(record)) => {
+            let (task, condition) = conditions::read_task(&record)?;
+            Object::TaskCondition(task, condition)
+        }
+        Some(Content::UpdateCondition(record)) => {
+            let (service, condition) = conditions::read_update(&record)?;
+            Object::UpdateCondition(service, condition)
+        }
+        Some(Content::CapacityDrill(drill)) => Object::CapacityDrill(drill.into()),
+        Some(Content::Turn(record)) => Object::Turn(turns::read(record)?),
+        Some(Content::Stack(record)) => Object::Stack(StackChange(stacks::read(record)?)),
+        Some(Content::VolumeSettings(record)) => {
+            Object::VolumeSettings(volumes::read_settings(&record)?)
+        }
+        Some(Content::Volume(record)) => {
+            let (name, volume) = volumes::read_volume(record)?;
+            Object::Volume(name, volume)
+        }
+        Some(Content::Job(record)) => {
+            let (service, job) = jobs::read(record)?;
+            Object::Job(service, job)
+        }
+        Some(Content::Entry(_)) | None => {
+            return Err(RecordError::Kind {
+                expected: "an object",
+            });
+        }
+    })
+}
+
+fn read_object(from: wire::Object) -> Result<Object, WireError> {
     let object = from.object.ok_or_else(|| super::unknown_kind("object"))?;
     Ok(match object {
         Wire::Meta(meta) => Object::Meta(read_meta(meta)?),

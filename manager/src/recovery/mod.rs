@@ -18,7 +18,7 @@ use skep_proto::unlock::Autolock;
 
 use crate::raft::{self, Consensus, OpenError, Published, Vault, VaultError};
 use crate::raft_store::wall_time;
-use crate::state::{LogEntry, State};
+use crate::state::{Change, Entry, State};
 
 pub use backup::{Backup, BackupError, BackupSummary};
 pub use survivor::Survivor;
@@ -70,13 +70,13 @@ pub async fn restore(
     let lock = backup.cluster().map(Autolock::from).unwrap_or_default();
     let vault = Vault::open(directory, &lock)?;
     let state = &backup.published.state;
-    let operations = Vec::from_iter(state.stop_backups().into_iter().chain(state.pause_dns()));
+    let changes = Vec::from_iter(state.stop_backups().into_iter().chain(state.pause_dns()));
     seed(
         directory,
         backup.published,
         vault.clone(),
         survivor,
-        operations,
+        changes,
     )
     .await?;
     Ok(vault)
@@ -148,7 +148,7 @@ async fn seed(
     published: Published<State>,
     vault: Vault,
     survivor: Survivor,
-    operations: Vec<crate::state::Operation>,
+    changes: Vec<Change>,
 ) -> Result<(), RecoveryError> {
     let Published { mut state, applied } = published;
     let (raft, address) = (survivor.raft, survivor.address);
@@ -159,18 +159,14 @@ async fn seed(
     let mut entry = survivor
         .entry(&state, wall_time(), secrets)
         .ok_or(RecoveryError::NoCluster)?;
-    entry.operations.extend(operations);
+    entry.changes.extend(changes);
     // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.
-    let unused = entry
-        .entry
-        .wall
-        .unix_millis()
-        .saturating_mul(ENTRIES_PER_MS);
+    let unused = entry.wall.unix_millis().saturating_mul(ENTRIES_PER_MS);
     let mut applied = applied.saturating_add(1).max(unused);
     apply(&mut state, applied, &entry)?;
     if !survivor.removed.is_empty() {
         applied += 1;
-        let removals = survivor.removals(&state, entry.entry.wall);
+        let removals = survivor.removals(&state, entry.wall);
         apply(&mut state, applied, &removals)?;
     }
     let mut config = raft::Config::new(directory);
@@ -180,8 +176,8 @@ async fn seed(
     Ok(Consensus::seed(config, &address.to_string(), published).await?)
 }
 
-fn apply(state: &mut State, index: u64, entry: &LogEntry) -> Result<(), RecoveryError> {
-    match state.apply_log_entry(index, entry).dropped.first() {
+fn apply(state: &mut State, index: u64, entry: &Entry) -> Result<(), RecoveryError> {
+    match state.apply(index, entry).dropped.first() {
         Some(dropped) => Err(RecoveryError::Misfit(dropped.reason.to_string())),
         None => Ok(()),
     }

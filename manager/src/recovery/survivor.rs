@@ -12,7 +12,7 @@ use skep_proto::node::{ManagerStatus, Node, NodeSpec, Role};
 use skep_proto::time::WallTime;
 
 use crate::plan::level;
-use crate::state::{Change, Entry, LogEntry, Operation, State};
+use crate::state::{Change, Entry, State};
 
 /// The only manager after recovery.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ impl Survivor {
         state: &State,
         wall: WallTime,
         secrets: JoinSecrets,
-    ) -> Option<LogEntry> {
+    ) -> Option<Entry> {
         let cluster = state.cluster()?;
         let may_be_outdated = !state.managers().map(|node| node.id).eq([self.node.id]);
         // The only manager runs this release. Until the state is upgraded, nodes could start tasks on outdated volumes.
@@ -74,38 +74,31 @@ impl Survivor {
         let images = self.images.iter().cloned().map(Arc::new);
         changes.extend(images.map(Change::PutImage));
         changes.extend(state.drills().filter_map(|it| cancel_drill(it, wall)));
-        let entry = Entry {
-            time: state.time(),
-            wall,
-            by: self.asked.to_owned(),
-            changes,
-            ..Entry::default()
-        };
-        let operations = level::migrations(state)
-            .into_iter()
-            .chain(state.forget_announcements());
-        let operations = operations.chain(state.cancel_restores());
+        changes.extend(level::migrations(state));
+        changes.extend(state.forget_announcements());
+        changes.extend(state.cancel_restores());
         let doubted = state.tokens().filter(|_| may_be_outdated);
-        let operations =
-            operations.chain(doubted.map(|stored| Operation::SetSuspended(stored.token.id, true)));
-        Some(LogEntry::new(entry, operations.collect()))
+        changes.extend(doubted.map(|stored| Change::SetSuspended(stored.token.id, true)));
+        Some(self.entry_of(state, wall, changes))
     }
 
     /// Returns the entry that follows [`Self::entry`], and repeats the later removals of nodes.
-    pub(super) fn removals(&self, state: &State, wall: WallTime) -> LogEntry {
+    pub(super) fn removals(&self, state: &State, wall: WallTime) -> Entry {
         let nodes = self.removed.iter().filter_map(|id| state.node(*id));
         let changes = nodes.map(|node| Change::DeleteNode {
             node: node.id,
             version: node.version,
         });
-        let entry = Entry {
+        self.entry_of(state, wall, changes.collect())
+    }
+
+    fn entry_of(&self, state: &State, wall: WallTime, changes: Vec<Change>) -> Entry {
+        Entry {
             time: state.time(),
             wall,
             by: self.asked.to_owned(),
-            changes: changes.collect(),
-            ..Entry::default()
-        };
-        LogEntry::new(entry, Vec::new())
+            ..Entry::new(changes)
+        }
     }
 }
 

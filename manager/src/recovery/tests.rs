@@ -16,7 +16,7 @@ use skep_proto::unlock::Autolock;
 
 use super::{Backup, BackupError, Survivor, force, remove_staging, restore};
 use crate::raft::{Config, Consensus, Published, Vault, has_log};
-use crate::state::{Change, Entry, LogEntry, State, VolumeOperation};
+use crate::state::{Change, Entry, State, VolumeOperation};
 
 const FIRST: NodeId = NodeId::new(1);
 const SECOND: NodeId = NodeId::new(2);
@@ -202,7 +202,7 @@ fn the_later_of_two_restores_of_one_backup_wins() {
             .entry(&before, WallTime::from_unix_millis(at), secrets())
             .unwrap();
         let mut state = before.clone();
-        assert!(state.apply_log_entry(41, &entry).dropped.is_empty());
+        assert!(state.apply(41, &entry).dropped.is_empty());
         state.cluster().unwrap().incarnation
     };
     assert!(incarnation(2000) > incarnation(1000));
@@ -286,11 +286,7 @@ fn a_backup_without_volume_records_gets_them_before_any_task_starts() {
     state.apply(40, &entry());
     let restore =
         survivor(node(NEW, Role::Manager, 9)).entry(&state, WallTime::default(), secrets());
-    assert!(
-        state
-            .apply_log_entry(41, &restore.unwrap())
-            .is_fully_applied()
-    );
+    assert!(state.apply(41, &restore.unwrap()).is_fully_applied());
     let restore = state.volume_restore().unwrap();
     assert!(restore.holds_all && restore.pending.contains(&WORKER));
 }
@@ -309,18 +305,14 @@ fn recovery_raises_the_level_whatever_the_state_says_of_the_survivor() {
             ..Entry::default()
         };
         let records = (level >= 7).then_some(VolumeOperation::Enable(None).into());
-        state.apply_log_entry(41, &LogEntry::new(raise, Vec::from_iter(records)));
+        state.apply(41, &raise.with(Vec::from_iter(records)));
 
         let recovery = survivor(state.node(FIRST).unwrap().clone()).entry(
             &state,
             WallTime::default(),
             secrets(),
         );
-        assert!(
-            state
-                .apply_log_entry(42, &recovery.unwrap())
-                .is_fully_applied()
-        );
+        assert!(state.apply(42, &recovery.unwrap()).is_fully_applied());
         assert_eq!(state.cluster().unwrap().feature_level, KNOWN, "{level}");
         assert_eq!(crate::plan::level::check(&state), Ok(()), "{level}");
     }
@@ -360,11 +352,7 @@ fn a_recovery_revives_no_token_that_may_have_been_revoked() {
     let recover = |state: &mut State, node: Arc<Node>, secrets| {
         let entry = survivor(node).entry(state, WallTime::default(), secrets);
         let index = state.applied() + 1;
-        assert!(
-            state
-                .apply_log_entry(index, &entry.unwrap())
-                .is_fully_applied()
-        );
+        assert!(state.apply(index, &entry.unwrap()).is_fully_applied());
     };
     recover(&mut state, node(NEW, Role::Manager, 9), secrets());
     assert!(state.is_suspended(id));
@@ -378,8 +366,8 @@ fn a_recovery_revives_no_token_that_may_have_been_revoked() {
     assert!(read.published.state.is_suspended(id));
 
     // The only manager knows of every revocation.
-    let readmit = vec![crate::state::Operation::SetSuspended(id, false)];
-    state.apply_log_entry(applied + 1, &LogEntry::new(Entry::default(), readmit));
+    let readmit = vec![crate::state::Change::SetSuspended(id, false)];
+    state.apply(applied + 1, &Entry::new(readmit));
     let own = state.node(NEW).unwrap().clone();
     let mut others = secrets();
     others.worker = [93; 16];

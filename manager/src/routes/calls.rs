@@ -117,10 +117,7 @@ impl RouteCalls {
 
     /// Commits a new key. This is the one write that no step decides: a call must not use a key that could be lost.
     pub(super) async fn store_key(&self, put: RouteOperation) -> Result<(), String> {
-        let outcome = self
-            .store
-            .propose_with(Entry::default(), vec![put.into()])
-            .await;
+        let outcome = self.store.propose(Entry::new(vec![put.into()])).await;
         match outcome.map_err(|error| error.to_string())?.dropped.first() {
             Some(dropped) => Err(dropped.reason.to_string()),
             None => Ok(()),

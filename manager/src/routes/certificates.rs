@@ -12,7 +12,7 @@ use skep_proto::unit::duration_text;
 
 use super::{Served, Settings, pem};
 use crate::plan::routes::dns::Wildcards;
-use crate::state::{Certificate, Expiry, Issued, Operation, RouteOperation, State};
+use crate::state::{Certificate, Change, Expiry, Issued, RouteOperation, State};
 
 /// The seconds after the first, second and later attempts. The first covers a leader that was lost during an order.
 const BACKOFF_SECONDS: [u64; 7] = [10, 60, 600, 1800, 3600, 3 * 3600, 6 * 3600];
@@ -182,7 +182,7 @@ impl Issued {
     }
 }
 
-fn put(host: &str, record: Certificate) -> Operation {
+fn put(host: &str, record: Certificate) -> Change {
     RouteOperation::PutCertificate(host.to_owned(), Arc::new(record)).into()
 }
 
@@ -334,7 +334,7 @@ impl Order {
     }
 
     /// Records an attempt, if one is due and allowed. It may start once this is committed.
-    pub fn start(&self, state: &State, (now, wall): (ClusterTime, WallTime)) -> Option<Operation> {
+    pub fn start(&self, state: &State, (now, wall): (ClusterTime, WallTime)) -> Option<Change> {
         let mut record = self.is_due(state, wall).then(|| self.record(state))?;
         if record.retry_at > now || self.refusal(state, now).is_some() {
             return None;
@@ -355,7 +355,7 @@ impl Order {
     }
 
     /// Records the certificate of an attempt.
-    pub fn succeed(&self, state: &State, issued: Issued, wall: WallTime) -> Operation {
+    pub fn succeed(&self, state: &State, issued: Issued, wall: WallTime) -> Change {
         let mut record = self.record(state);
         // With a wrong clock every certificate is due at once, and only the back-off spares the CA.
         if !issued.is_due(wall) {
@@ -376,7 +376,7 @@ impl Order {
     }
 
     /// Records why an attempt failed, and the earliest time for the next.
-    pub fn fail(&self, state: &State, error: &str, earliest: ClusterTime) -> Operation {
+    pub fn fail(&self, state: &State, error: &str, earliest: ClusterTime) -> Change {
         put(&self.host, self.failed(state, error, earliest))
     }
 
@@ -386,7 +386,7 @@ impl Order {
         state: &State,
         error: &str,
         earliest: ClusterTime,
-    ) -> Operation {
+    ) -> Change {
         let mut record = self.failed(state, error, earliest);
         if let Some(at) = record.orders.pop() {
             record.order_directories.remove(&at);
@@ -404,7 +404,7 @@ impl Order {
     }
 
     /// Makes it due because the CA says so, unless the certificate that expires at `not_after` was replaced meanwhile.
-    pub(super) fn renew_early(&self, state: &State, not_after: WallTime) -> Option<Operation> {
+    pub(super) fn renew_early(&self, state: &State, not_after: WallTime) -> Option<Change> {
         let mut record = self.record(state);
         let is_same =
             record.issued.as_ref()?.not_after == not_after && record.source == self.source;
@@ -416,7 +416,7 @@ impl Order {
     ///
     /// # Errors
     /// Says why it cannot be ordered.
-    pub fn force(&self, state: &State, now: ClusterTime) -> Result<Operation, String> {
+    pub fn force(&self, state: &State, now: ClusterTime) -> Result<Change, String> {
         if let Issuer::Secret(name, _) = &self.issuer {
             return Err(format!(
                 "it is from a secret; replace it with: skep secret rotate {name} FILE"
@@ -438,7 +438,7 @@ pub fn upkeep(
     state: &State,
     wanted: &BTreeMap<String, Order>,
     (now, wall): (ClusterTime, WallTime),
-) -> Vec<Operation> {
+) -> Vec<Change> {
     let operations = state.certificates().filter_map(|(host, record)| {
         let expiry = record.issued.as_ref().map(|it| it.expiry(wall));
         if let Some(order) = wanted.get(host) {

@@ -12,11 +12,11 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::certificates::{self, Order};
 use super::dns::challenges;
 use super::{Settings, runs_proxy, served, visitors};
-use crate::decision::{Call, CallId, Decisions, Observations, Output, entry_with_operations};
+use crate::decision::{Call, CallId, Decisions, Observations, Output};
 use crate::plan::routes::dependencies;
 use crate::state::routes::bindings::DnsNames;
 use crate::state::routes::{CertificateRecords, RouteSources};
-use crate::state::{Operation, RouteOperation, State};
+use crate::state::{Change, Entry, RouteOperation, State};
 
 const STEP: &str = "routes";
 /// The attempts that run at once, for ACME and for the other issuers each.
@@ -103,7 +103,7 @@ pub(crate) fn decide(
         memory.follow_dns(state, observed, may_scan, decisions);
     } else if state.routed().any(|(_, routes)| !routes.is_empty()) {
         let first = state.put_route_settings(Settings::default());
-        decisions.propose(STEP, entry_with_operations(vec![first]));
+        decisions.propose(STEP, Entry::new(vec![first]));
     }
 }
 
@@ -187,7 +187,7 @@ impl Memory {
         });
         // A site that is removed meanwhile must not hold up the others.
         for operation in operations.into_iter().take(MAX_BINDINGS) {
-            decisions.propose(STEP, entry_with_operations(vec![operation]));
+            decisions.propose(STEP, Entry::new(vec![operation]));
         }
     }
 
@@ -227,7 +227,7 @@ impl Memory {
                         }
                     }
                 };
-                decisions.record(id, vec![entry_with_operations(vec![operation])]);
+                decisions.record(id, vec![Entry::new(vec![operation])]);
             }
             true
         });
@@ -251,7 +251,7 @@ impl Memory {
             let operations = hosts.iter().filter_map(|(host, not_after)| {
                 self.wanted.get(host)?.renew_early(state, *not_after)
             });
-            let entries = operations.map(|operation| entry_with_operations(vec![operation]));
+            let entries = operations.map(|operation| Entry::new(vec![operation]));
             decisions.record(CallId::CheckRenewals, entries.collect());
         }
     }
@@ -285,7 +285,7 @@ impl Memory {
                 self.idle = Some(idle);
             } else {
                 self.idle = None;
-                decisions.propose(STEP, entry_with_operations(operations));
+                decisions.propose(STEP, Entry::new(operations));
             }
         }
 
@@ -305,7 +305,7 @@ impl Memory {
         state: &State,
         observed: &Observations,
         idle: &mut Idle,
-    ) -> Vec<Operation> {
+    ) -> Vec<Change> {
         let acme_attempts = self
             .attempts
             .values()
@@ -336,7 +336,7 @@ impl Memory {
                 continue;
             }
 
-            if let Operation::Route(RouteOperation::PutCertificate(_, record)) = &start {
+            if let Change::Route(RouteOperation::PutCertificate(_, record)) = &start {
                 let attempt = Attempt {
                     order: order.clone(),
                     proposed: Some(record.retry_at),

@@ -6,7 +6,7 @@ use skep_proto::time::{ClusterTime, WallTime};
 use super::certificates::{Order, wanted};
 use super::{Settings, served};
 use crate::problems::tests::world::{World, spec};
-use crate::state::{Issued, Operation};
+use crate::state::{Change, Issued};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -14,7 +14,7 @@ const DAY_MS: u64 = 24 * 3_600_000;
 fn with_site() -> (World, Order) {
     let mut world = World::new();
     let settings = Settings::default().with(&[("acme".into(), "on".into())].into());
-    world.operate(world.state.put_route_settings(settings.unwrap()));
+    world.change(world.state.put_route_settings(settings.unwrap()));
     let mut site = spec("shop", "works");
     site.labels.insert(
         "skep.route".into(),
@@ -27,8 +27,8 @@ fn with_site() -> (World, Order) {
 }
 
 fn renew(world: &mut World, order: &Order) {
-    world.operate(order.force(&world.state, world.facts.now).unwrap());
-    world.operate(
+    world.change(order.force(&world.state, world.facts.now).unwrap());
+    world.change(
         order
             .start(&world.state, (world.facts.now, world.facts.wall))
             .unwrap(),
@@ -36,7 +36,7 @@ fn renew(world: &mut World, order: &Order) {
     world.tick();
 }
 
-fn success(world: &World, order: &Order) -> Operation {
+fn success(world: &World, order: &Order) -> Change {
     let now = world.facts.wall;
     let end = WallTime::from_unix_millis(now.unix_millis() + 90 * DAY_MS);
     order.succeed(
@@ -51,17 +51,17 @@ fn the_problem_of_a_certificate_lasts_until_that_is_issued() {
     for name in ["certificate-missing", "certificate-expiry"] {
         let (mut world, order) = with_site();
         if name == "certificate-expiry" {
-            world.operate(success(&world, &order));
+            world.change(success(&world, &order));
         }
         renew(&mut world, &order);
         assert_eq!(*world.problems, []);
-        world.operate(order.fail(&world.state, "no route to the CA", ClusterTime::ZERO));
+        world.change(order.fail(&world.state, "no route to the CA", ClusterTime::ZERO));
 
         world.elect();
         renew(&mut world, &order);
         assert_eq!(world.names(), [name]);
         assert!(world.problems[0].cause.ends_with("no route to the CA"));
-        world.operate(success(&world, &order));
+        world.change(success(&world, &order));
         world.tick();
         assert_eq!(*world.problems, []);
     }
@@ -80,9 +80,9 @@ fn only_orders_that_reached_the_ca_count_against_its_limits() {
     let (mut world, order) = with_site();
     for _ in 0..5 {
         renew(&mut world, &order);
-        world.operate(order.fail_before_order(&world.state, "unreachable", ClusterTime::ZERO));
+        world.change(order.fail_before_order(&world.state, "unreachable", ClusterTime::ZERO));
         renew(&mut world, &order);
-        world.operate(order.fail(&world.state, "refused", ClusterTime::ZERO));
+        world.change(order.fail(&world.state, "refused", ClusterTime::ZERO));
     }
     assert!(
         order
@@ -95,7 +95,7 @@ fn only_orders_that_reached_the_ca_count_against_its_limits() {
 #[test]
 fn hosts_share_their_wildcard_once_it_is_issued() {
     let (mut world, own) = with_site();
-    world.operate(success(&world, &own));
+    world.change(success(&world, &own));
     let texts = [
         ("dns-provider", "exec"),
         ("dns-domain", "test"),
@@ -103,7 +103,7 @@ fn hosts_share_their_wildcard_once_it_is_issued() {
     ];
     let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
     let settings = Settings::clone(world.state.route_settings()).with(&texts.into());
-    world.operate(world.state.put_route_settings(settings.unwrap()));
+    world.change(world.state.put_route_settings(settings.unwrap()));
     let mut preview = spec("preview", "works");
     let routes = "https://new.test,port=80,tls=acme;https://a.b.test,port=80,tls=acme;https://lan.test,port=80";
     preview.labels.insert("skep.route".into(), routes.into());
@@ -117,7 +117,7 @@ fn hosts_share_their_wildcard_once_it_is_issued() {
     );
     world.facts.wall = WallTime::from_unix_millis(world.facts.wall.unix_millis() + 59 * DAY_MS);
     let wildcard = wanted(&world.state, &served(&world.state)).remove("*.test");
-    world.operate(success(&world, &wildcard.unwrap()));
+    world.change(success(&world, &wildcard.unwrap()));
     assert_eq!(names(&world), ["*.test", "a.b.test", "lan.test"]);
 
     // Its own certificate serves until it is due.

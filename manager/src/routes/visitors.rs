@@ -16,13 +16,10 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::time::ClusterTime;
 
 use super::runs_proxy;
-use crate::decision::{
-    Call, CallError, Decisions, ErrorKind, Observations, Output, RecordTarget,
-    entry_with_operations,
-};
+use crate::decision::{Call, CallError, Decisions, ErrorKind, Observations, Output, RecordTarget};
 use crate::plan::routes::dns::public_addresses;
 use crate::state::routes::dns::Withdrawal;
-use crate::state::{Published, RecordOwner, State};
+use crate::state::{Entry, Published, RecordOwner, State};
 
 /// How long a node must serve before it gets visitors again. It doubles with each further loss, so many times.
 const STEADY_AFTER: Duration = Duration::from_secs(30);
@@ -197,7 +194,7 @@ impl Memory {
             next.withdrawal = self.withdrawal(state, observed, decisions);
         }
         if next != **old {
-            decisions.propose("visitors", entry_with_operations(vec![next.into()]));
+            decisions.propose("visitors", Entry::new(vec![next.into()]));
         }
     }
 

@@ -12,7 +12,7 @@ use super::{Failure, Pass, Verdict, entry, history, migrations};
 use crate::plan::{self, Author};
 use crate::record::encode_entry;
 use crate::state::stacks::{Dependency, Release, Staged, Version};
-use crate::state::{Change, Entry, LogEntry, State, uses};
+use crate::state::{Change, Entry, State, uses};
 
 /// The most bytes of services in one entry, unless one alone has more. The record of the release needs the rest.
 const BATCH_BYTES: usize = 96 << 10;
@@ -122,7 +122,7 @@ fn dependencies<'a>(release: &'a Release, name: &str) -> Vec<&'a Dependency> {
 
 impl Pass<'_> {
     /// Takes the next step of a deploy, if one is due.
-    pub(super) fn roll_forward(&mut self, release: &Release) -> Option<LogEntry> {
+    pub(super) fn roll_forward(&mut self, release: &Release) -> Option<Entry> {
         if let Some(entry) = self.retry_migrations(release) {
             return Some(entry);
         }
@@ -197,11 +197,7 @@ impl Pass<'_> {
     }
 
     /// Returns the entry that stores services, and records their versions as those that the release asks for.
-    pub(super) fn put_services(
-        &self,
-        mut release: Release,
-        services: Vec<Arc<Service>>,
-    ) -> LogEntry {
+    pub(super) fn put_services(&self, mut release: Release, services: Vec<Arc<Service>>) -> Entry {
         for service in &services {
             if history::is_in_stack(&release, service) {
                 let version = Version {
@@ -219,9 +215,7 @@ impl Pass<'_> {
             .iter()
             .filter_map(|change| plan::condition_after(self.state, change));
         let conditions = Vec::from_iter(conditions);
-        let mut entry = entry(release, changes);
-        entry.operations.extend(conditions);
-        entry
+        entry(release, changes).with(conditions)
     }
 }
 

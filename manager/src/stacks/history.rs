@@ -11,7 +11,7 @@ use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
 use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Version, Versions};
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 
 /// Fewer than the revisions of a service, so that those can include the one of each release.
 const RELEASES_KEPT: usize = 10;
@@ -120,7 +120,7 @@ pub(super) fn baseline(first: &Release) -> Release {
 }
 
 /// Returns the deletions that are due when a release ends.
-pub(super) fn trim(state: &State, ended: &Release) -> Vec<Operation> {
+pub(super) fn trim(state: &State, ended: &Release) -> Vec<Change> {
     let all = state.releases(&ended.spec.stack);
     let is_read = |release: &&Arc<Release>| {
         release.phase == Phase::Unchanged && ended.renewed.since(release.renewed) > RESULT_KEPT
@@ -150,7 +150,7 @@ pub(super) fn trim(state: &State, ended: &Release) -> Vec<Operation> {
 }
 
 /// Returns the deletions of the histories of removed stacks.
-pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Operation> {
+pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Change> {
     // The history of `shop_eu` is what keeps a token for `shop` from the volume `shop_eu_data`.
     let guards_volumes = |stack: &str| {
         stack.contains('_')
@@ -175,6 +175,6 @@ pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Operation> 
         .collect()
 }
 
-fn delete(release: &Release) -> Operation {
-    StackRecord::DeletedRelease(release.spec.stack.clone(), release.id).into_operation()
+fn delete(release: &Release) -> Change {
+    StackRecord::DeletedRelease(release.spec.stack.clone(), release.id).into_change()
 }

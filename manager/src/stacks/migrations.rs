@@ -15,7 +15,7 @@ use crate::plan;
 use crate::state::backups;
 use crate::state::owners::Owner;
 use crate::state::stacks::Release;
-use crate::state::{Change, LogEntry, State, slot_volumes};
+use crate::state::{Change, Entry, State, slot_volumes};
 
 /// A task that has a node gets this long to start. Withdrawing it at once could stop it just after its start.
 const START_GRACE: Duration = Duration::from_secs(30);
@@ -194,7 +194,7 @@ impl Pass<'_> {
             .then_some(at)
     }
 
-    pub(super) fn retry_migrations(&mut self, release: &Release) -> Option<LogEntry> {
+    pub(super) fn retry_migrations(&mut self, release: &Release) -> Option<Entry> {
         let state = self.state;
         let failed = of(state, release).find(|service| {
             self.next_attempt(release, service)

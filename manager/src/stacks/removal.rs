@@ -8,10 +8,10 @@ use skep_proto::service::Service;
 
 use super::{LEASE, Pass, entry};
 use crate::state::stacks::{Phase, Release};
-use crate::state::{LogEntry, State};
+use crate::state::{Entry, State};
 
 impl Pass<'_> {
-    pub(super) fn remove_stack(&mut self, release: &Release) -> Option<LogEntry> {
+    pub(super) fn remove_stack(&mut self, release: &Release) -> Option<Entry> {
         // A client that was stopped while it waited for its turn has submitted nothing.
         let has_work = release.submitted
             && self

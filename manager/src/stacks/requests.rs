@@ -10,7 +10,7 @@ use skep_proto::time::ClusterTime;
 use super::{files, history, put};
 use crate::plan::MAX_ENTRY_BYTES;
 use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Staged, Versions};
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 
 /// A lease is written at most this often.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(3);
@@ -71,16 +71,16 @@ pub(crate) enum ClientStep<'a> {
     Finish(&'a str),
 }
 
-/// Returns the operations that queue a release.
+/// Returns the changes that queue a release.
 pub(crate) fn queue(
     state: &State,
     id: RequestId,
     spec: ReleaseSpec,
     now: ClusterTime,
-) -> Vec<Operation> {
-    let mut operations = history::forget_removed(state, now);
-    operations.push(put(queued(id, spec, now)));
-    operations
+) -> Vec<Change> {
+    let mut changes = history::forget_removed(state, now);
+    changes.push(put(queued(id, spec, now)));
+    changes
 }
 
 pub(super) fn queued(id: RequestId, spec: ReleaseSpec, now: ClusterTime) -> Release {
@@ -106,19 +106,19 @@ pub(super) fn queued(id: RequestId, spec: ReleaseSpec, now: ClusterTime) -> Rele
     }
 }
 
-/// Returns the operation that stores the service which a release changes at `position`.
-pub(crate) fn stage(release: RequestId, position: u32, staged: Staged) -> Operation {
-    StackRecord::Staged((release, position), Arc::new(staged)).into_operation()
+/// Returns the change that stores the service which a release changes at `position`.
+pub(crate) fn stage(release: RequestId, position: u32, staged: Staged) -> Change {
+    StackRecord::Staged((release, position), Arc::new(staged)).into_change()
 }
 
-/// Returns the operation that goes with each entry of a submission, so that none is applied after the turn has ended.
+/// Returns the change that goes with each entry of a submission, so that none is applied after the turn has ended.
 /// `staged` is the number of its services, if the entry is its last.
 pub(crate) fn submit(
     state: &State,
     release: &Release,
     staged: Option<u32>,
     now: ClusterTime,
-) -> Option<Operation> {
+) -> Option<Change> {
     if release.phase != Phase::Applying || release.submitted {
         return None;
     }
@@ -133,13 +133,13 @@ pub(crate) fn submit(
     Some(put(new))
 }
 
-/// Returns the operation for a step, unless the release is past it.
+/// Returns the change for a step, unless the release is past it.
 pub(crate) fn advance(
     state: &State,
     release: &Release,
     step: ClientStep<'_>,
     now: ClusterTime,
-) -> Option<Operation> {
+) -> Option<Change> {
     let new = match (release.phase, step) {
         (Phase::Queued, ClientStep::Finish(_)) => Release {
             phase: Phase::Unchanged,

@@ -11,12 +11,12 @@ use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{FailureAction, STACK_LABEL, UpdateConfig};
 
 use super::{Failure, Pass, Verdict, entry, files, history};
-use crate::decision::{Call, entry_with_change};
+use crate::decision::Call;
 use crate::plan::routes::requested;
 use crate::plan::{self, Author, version};
 use crate::state::routes::collide;
 use crate::state::stacks::{Phase, Release, Version, Versions};
-use crate::state::{Change, LogEntry, State, uses};
+use crate::state::{Change, Entry, State, uses};
 
 /// Why a stack or one of its services cannot be rolled back.
 #[derive(Debug, thiserror::Error)]
@@ -257,10 +257,10 @@ fn uses_changed_file(state: &State, release: &Release, name: &str) -> bool {
 
 impl Pass<'_> {
     /// Takes the next step of a rollback, if one is due.
-    pub(super) fn roll_back(&mut self, release: &Release) -> Option<LogEntry> {
+    pub(super) fn roll_back(&mut self, release: &Release) -> Option<Entry> {
         // A content may fill an entry, so the record is not in it.
         if let Some(change) = files::restore_next(self.state, release, self.observed.wall) {
-            return Some(entry_with_change(change));
+            return Some(Entry::new(vec![change]));
         }
 
         let versions = match release
@@ -324,7 +324,7 @@ impl Pass<'_> {
                     self.observed.now,
                     &deletion,
                 ) {
-                    Ok(()) => return Some(entry_with_change(deletion)),
+                    Ok(()) => return Some(Entry::new(vec![deletion])),
                     Err(_) if is_removing => return None,
                     Err(_) => {}
                 }
@@ -339,7 +339,7 @@ impl Pass<'_> {
         name: &'a String,
         version: &Version,
         remaining: &mut Remaining<'a>,
-    ) -> Option<LogEntry> {
+    ) -> Option<Entry> {
         let service =
             history::service(self.state, release, name).filter(|service| service.id == version.id);
         if let Some((service, revision)) = service.zip(release.restored.get(name)) {
@@ -368,7 +368,7 @@ impl Pass<'_> {
         release: &Release,
         name: &str,
         version: &Version,
-    ) -> Result<Option<LogEntry>, Obstacle> {
+    ) -> Result<Option<Entry>, Obstacle> {
         let mut draft = self.state.clone().at(self.observed.now);
         let (old, mut revision) = find(self.state, release, name, version)?;
         if release.spec.rollback_to.is_none() {
@@ -421,7 +421,7 @@ impl Pass<'_> {
     }
 
     /// An anonymous volume would go with its service, so that service stays. Only the nodes know the volumes of an image.
-    fn remove_added(&mut self, release: &Release, added: Versions) -> Option<LogEntry> {
+    fn remove_added(&mut self, release: &Release, added: Versions) -> Option<Entry> {
         for version in added.values() {
             self.decisions.run(Call::FindImageVolumes(version.id));
         }
@@ -441,7 +441,7 @@ impl Pass<'_> {
         Some(entry(release, removals))
     }
 
-    fn end_rollback(&self, release: &Release, failures: &[String]) -> LogEntry {
+    fn end_rollback(&self, release: &Release, failures: &[String]) -> Entry {
         let mut release = release.clone();
         let is_requested = release.spec.rollback_to.is_some();
         if is_requested {

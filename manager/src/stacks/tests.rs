@@ -12,7 +12,6 @@ use skep_proto::task::TaskState;
 
 use super::requests::ClientStep;
 use super::*;
-use crate::decision::entry_with_operations;
 use crate::plan::{self, SessionState};
 use crate::problems::tests::world::{World, spec};
 use crate::state::stacks::{Dependency, Member, ReleaseSpec, Staged};
@@ -93,15 +92,15 @@ fn release(world: &World, id: RequestId) -> Release {
 
 fn start(world: &mut World, spec: ReleaseSpec) -> RequestId {
     let id = RequestId::new(world.state.applied().into());
-    let operations = requests::queue(&world.state, id, spec, world.facts.now);
-    world.apply(entry_with_operations(operations));
+    let changes = requests::queue(&world.state, id, spec, world.facts.now);
+    world.apply(Entry::new(changes));
     world.run(1);
     id
 }
 
 fn step(world: &mut World, id: RequestId, step: ClientStep<'_>) {
-    let operation = requests::advance(&world.state, &release(world, id), step, world.facts.now);
-    world.operate(operation.unwrap());
+    let change = requests::advance(&world.state, &release(world, id), step, world.facts.now);
+    world.change(change.unwrap());
 }
 
 /// Returns the spec of a service of the stack with another image, to stage.
@@ -123,22 +122,18 @@ fn with_image(world: &World, name: &str, image: &str) -> Staged {
 
 fn submit(world: &mut World, id: RequestId, staged: Vec<Staged>) {
     let count = u32::try_from(staged.len()).ok();
-    let mut operations = Vec::from_iter(
+    let mut changes = Vec::from_iter(
         (0..)
             .zip(staged)
             .map(|(position, staged)| requests::stage(id, position, staged)),
     );
-    operations.extend(requests::submit(
+    changes.extend(requests::submit(
         &world.state,
         &release(world, id),
         count,
         world.facts.now,
     ));
-    assert!(
-        world
-            .apply(entry_with_operations(operations))
-            .is_fully_applied()
-    );
+    assert!(world.apply(Entry::new(changes)).is_fully_applied());
     assert_eq!(world.state.reloaded(), world.state);
 }
 

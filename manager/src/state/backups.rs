@@ -14,7 +14,7 @@ use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::task::Slot;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{ApplyError, Operation, State};
+use super::{ApplyError, Change, State};
 pub(crate) use proof::{Check, DrillResult, Drills, Timer, Trial};
 
 /// In place of a service's name, it stands for the cluster's own state.
@@ -314,7 +314,7 @@ pub(crate) enum Edit {
     Restore(RequestId, Option<Arc<Restore>>),
 }
 
-impl From<Edit> for Operation {
+impl From<Edit> for Change {
     fn from(edit: Edit) -> Self {
         Self::Backup(BackupChange(edit))
     }
@@ -406,8 +406,8 @@ impl State {
             .is_some_and(|settings| settings.is_read_only)
     }
 
-    /// Returns the operation that keeps a state from a backup from changing its repository. It may be a rehearsal.
-    pub(crate) fn stop_backups(&self) -> Option<Operation> {
+    /// Returns the change that keeps a state from a backup from changing its repository. It may be a rehearsal.
+    pub(crate) fn stop_backups(&self) -> Option<Change> {
         let settings = Settings {
             is_read_only: true,
             ..self.backup_settings()?.clone()
@@ -415,8 +415,8 @@ impl State {
         Some(Edit::Settings(Some(Arc::new(settings))).into())
     }
 
-    /// Returns the operations that end the restores which a recovered state would repeat, long after a user asked for them.
-    pub(crate) fn cancel_restores(&self) -> impl Iterator<Item = Operation> {
+    /// Returns the changes that end the restores which a recovered state would repeat, long after a user asked for them.
+    pub(crate) fn cancel_restores(&self) -> impl Iterator<Item = Change> {
         let restores = self.backups.restores.iter();
         let restores = restores.filter(|(_, restore)| restore.can_be_cancelled());
         restores.map(|(id, restore)| {

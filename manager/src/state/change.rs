@@ -14,11 +14,14 @@ use skep_proto::image::{Digest, Image};
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeStatus};
 use skep_proto::service::{Service, Update};
-use skep_proto::task::{Task, TaskState, TaskStatus};
+use skep_proto::task::{Task, TaskCondition, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::StoredToken;
 
-use super::ServicePatch;
+use super::{
+    BackupChange, CapacityDrill, EncryptionSetting, Job, NodeCondition, RouteOperation,
+    ServicePatch, StackChange, Turn, UpdateCondition, VolumeOperation, WebhookChange,
+};
 
 /// One change to the state. A `Put…` variant carries the whole object. Its `version` field is the version it is based
 /// on (0 for a new object), and `apply` replaces that with the entry's index.
@@ -176,6 +179,70 @@ pub enum Change {
         /// The name.
         name: String,
     },
+    /// A change to the records of volumes.
+    Volume(VolumeOperation),
+    /// The new record of a scheduled job.
+    PutJob(ServiceId, Arc<Job>),
+    /// Lets the deploy token that the same entry creates read the last output of failed tasks.
+    AllowFailureLogs(TokenId),
+    /// Suspends a token, or readmits it.
+    SetSuspended(TokenId, bool),
+    /// Keeps the result of a capacity drill.
+    AddCapacityDrill(CapacityDrill),
+    /// Lets the firewalls of the nodes apply to the ports that an upgrade has left open.
+    FilterAllPorts,
+    /// A change to the settings or certificates of routes.
+    Route(RouteOperation),
+    /// Since when a silent node's containers answer its peers, or `None` if that has ended.
+    SetServing(NodeId, Option<ClusterTime>),
+    /// The setting that encrypts all traffic between nodes, or its next stage.
+    SetEncryption(EncryptionSetting),
+    /// The new record of a webhook, or its removal.
+    Webhook(WebhookChange),
+    /// A change to the records of backups and restores.
+    Backup(BackupChange),
+    /// The evidence against a node and its tasks.
+    SetCondition(NodeId, Arc<NodeCondition>),
+    /// The new record of a node's maintenance turn.
+    PutTurn(Arc<Turn>),
+    /// A change to the releases of a stack, or the rights of a new stack token.
+    Stack(StackChange),
+    /// The condition of a task that the same entry changes.
+    SetTaskCondition(TaskId, TaskCondition),
+    /// The condition of an update that the same entry changes.
+    SetUpdateCondition(ServiceId, UpdateCondition),
+}
+
+impl Change {
+    /// Whether it applies after the other changes of its entry. The stored entry has a second list for these kinds, which
+    /// keeps their order only among themselves.
+    pub fn applies_last(&self) -> bool {
+        matches!(
+            self,
+            Self::Volume(..)
+                | Self::PutJob(..)
+                | Self::AllowFailureLogs(..)
+                | Self::SetSuspended(..)
+                | Self::AddCapacityDrill(..)
+                | Self::FilterAllPorts
+                | Self::Route(..)
+                | Self::SetServing(..)
+                | Self::SetEncryption(..)
+                | Self::Webhook(..)
+                | Self::Backup(..)
+                | Self::SetCondition(..)
+                | Self::PutTurn(..)
+                | Self::Stack(..)
+                | Self::SetTaskCondition(..)
+                | Self::SetUpdateCondition(..)
+        )
+    }
+}
+
+impl From<VolumeOperation> for Change {
+    fn from(operation: VolumeOperation) -> Self {
+        Self::Volume(operation)
+    }
 }
 
 /// A log entry.
@@ -195,8 +262,44 @@ pub struct Entry {
     pub atomic: bool,
     /// The requester, as `user@host`; empty if no user requested it.
     pub by: String,
-    /// The changes, in the order in which they apply.
+    /// The changes, in the order in which they apply, except that the kinds from [`Change::Volume`] on follow all others.
     pub changes: Vec<Change>,
+}
+
+impl Entry {
+    /// Returns an entry of the managers themselves, in which each change applies or is dropped on its own.
+    pub fn new(changes: Vec<Change>) -> Self {
+        Self {
+            changes,
+            ..Self::default()
+        }
+    }
+
+    /// Like [`Self::new`], for changes that apply together or not at all.
+    pub(crate) fn atomic(changes: Vec<Change>) -> Self {
+        Self {
+            atomic: true,
+            ..Self::new(changes)
+        }
+    }
+
+    /// Appends changes.
+    #[must_use]
+    pub fn with(mut self, changes: Vec<Change>) -> Self {
+        self.changes.extend(changes);
+        self
+    }
+
+    pub(super) fn changes_in_order(&self) -> impl Iterator<Item = &Change> {
+        let first = self.changes.iter().filter(|change| !change.applies_last());
+        first.chain(self.changes.iter().filter(|change| change.applies_last()))
+    }
+}
+
+impl From<Change> for Entry {
+    fn from(change: Change) -> Self {
+        Self::new(vec![change])
+    }
 }
 
 /// The result of a request.
@@ -235,7 +338,7 @@ pub struct Outcome {
 /// A rejected change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Dropped {
-    /// Its position in the entry, from 0.
+    /// Its position in the order in which the changes apply, from 0.
     pub position: usize,
     /// Why it was rejected.
     pub reason: ApplyError,

@@ -10,7 +10,7 @@ use skep_proto::service::Service;
 use skep_proto::task::{TaskCondition, TaskStatus};
 
 use super::listening::is_ready;
-use super::{Operation, SnapshotObject, State, sentences};
+use super::{Change, Object, State, sentences};
 
 /// What an update waits for, or has ended with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -50,13 +50,13 @@ impl State {
         })
     }
 
-    /// Returns the operation that goes with a new status. Most tasks have no condition, and need no record.
+    /// Returns the change that goes with a new status. Most tasks have no condition, and need no record.
     pub(crate) fn store_task_condition(
         &self,
         task: TaskId,
         status: &TaskStatus,
         mut condition: TaskCondition,
-    ) -> Option<Operation> {
+    ) -> Option<Change> {
         // A restarted daemon does not know that the task has listened.
         if let Some(before) = self.task_conditions.get(&task) {
             condition.is_leased = before.is_leased;
@@ -67,7 +67,7 @@ impl State {
         }
         let is_needed =
             condition != TaskCondition::default() || condition != self.task_condition(task, status);
-        is_needed.then_some(Operation::SetTaskCondition(task, condition))
+        is_needed.then_some(Change::SetTaskCondition(task, condition))
     }
 
     /// The same for the new form of a service.
@@ -75,12 +75,12 @@ impl State {
         &self,
         service: &Service,
         condition: UpdateCondition,
-    ) -> Option<Operation> {
+    ) -> Option<Change> {
         let is_needed = condition.needs_request
             || condition.has_closed_port
             || condition.waits_for_image
             || condition != self.update_condition(service);
-        is_needed.then_some(Operation::SetUpdateCondition(service.id, condition))
+        is_needed.then_some(Change::SetUpdateCondition(service.id, condition))
     }
 
     /// Does nothing if the entry's change of the task was dropped.
@@ -125,11 +125,11 @@ impl State {
         }
     }
 
-    pub(super) fn condition_records(&self) -> impl Iterator<Item = SnapshotObject> + '_ {
+    pub(super) fn condition_records(&self) -> impl Iterator<Item = Object> + '_ {
         let tasks = self.task_conditions.iter();
         let updates = self.update_conditions.iter();
         tasks
-            .map(|(id, condition)| SnapshotObject::TaskCondition(*id, *condition))
-            .chain(updates.map(|(id, condition)| SnapshotObject::UpdateCondition(*id, *condition)))
+            .map(|(id, condition)| Object::TaskCondition(*id, *condition))
+            .chain(updates.map(|(id, condition)| Object::UpdateCondition(*id, *condition)))
     }
 }

@@ -12,7 +12,7 @@ use super::State;
 
 /// A port that a service publishes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) struct ServicePort {
+pub struct ServicePort {
     pub(crate) service: ServiceId,
     pub(crate) protocol: Protocol,
     pub(crate) published: u16,

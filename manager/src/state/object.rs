@@ -11,16 +11,21 @@ use skep_proto::drill::Drill;
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::event::Event;
 use skep_proto::file::{Content, File, FileId};
-use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId};
+use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
-use skep_proto::task::{Slot, Task};
+use skep_proto::task::{Slot, Task, TaskCondition};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
-use super::{AppliedRequest, Mark, Restarts, State, TaskTimes};
+use super::volumes::{Volume, VolumeSettings};
+use super::{
+    AppliedRequest, BackupChange, CapacityDrill, EncryptionSetting, Job, Mark, NodeCondition,
+    Restarts, RouteOperation, ServicePort, StackChange, State, TaskTimes, Turn, UpdateCondition,
+    WebhookChange,
+};
 
 /// The state's metadata, apart from its tables.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -84,17 +89,55 @@ pub enum Object {
     Removal(NodeId, u64),
     /// An event.
     Event(Arc<Event>),
+    /// A deploy token that may read the last output of failed tasks.
+    FailureLogToken(TokenId),
+    /// A token that waits for an administrator.
+    SuspendedToken(TokenId),
+    /// A published port outside the firewalls of the nodes.
+    UnfilteredPort(ServicePort),
+    /// The setting that encrypts all traffic between nodes.
+    Encryption(EncryptionSetting),
+    /// A setting, key or certificate of routes.
+    Route(RouteOperation),
+    /// A webhook.
+    Webhook(WebhookChange),
+    /// A record of backups or restores.
+    Backup(BackupChange),
+    /// Since when a silent node's containers answer its peers.
+    ServingNode(NodeId, ClusterTime),
+    /// The evidence against a node and its tasks.
+    NodeCondition(NodeId, Arc<NodeCondition>),
+    /// The condition of a task.
+    TaskCondition(TaskId, TaskCondition),
+    /// The condition of a service's update.
+    UpdateCondition(ServiceId, UpdateCondition),
+    /// The result of a capacity drill.
+    CapacityDrill(CapacityDrill),
+    /// A node's maintenance turn.
+    Turn(Arc<Turn>),
+    /// A release of a stack, or the rights of a stack token.
+    Stack(StackChange),
+    /// The cluster's settings for volumes.
+    VolumeSettings(VolumeSettings),
+    /// The record of a volume, with its name.
+    Volume(String, Arc<Volume>),
+    /// The record of a scheduled job.
+    Job(ServiceId, Arc<Job>),
 }
 
 impl State {
     /// Returns the state as a manager would load it from a snapshot, with its indexes rebuilt.
     #[must_use]
     pub fn reloaded(&self) -> Self {
-        Self::from_snapshot(self.snapshot_objects())
+        Self::from_objects(self.objects())
     }
 
-    /// Returns the objects of the feature levels up to 6, in the order that `from_objects` requires.
+    /// Returns the whole state, in the order that `from_objects` requires.
     pub fn objects(&self) -> impl Iterator<Item = Object> + '_ {
+        self.core_objects().chain(self.dependent_objects())
+    }
+
+    fn core_objects(&self) -> impl Iterator<Item = Object> + '_ {
         std::iter::once(Object::Meta(self.meta))
             .chain(self.cluster.iter().cloned().map(Object::Cluster))
             .chain(self.nodes.values().cloned().map(Object::Node))
@@ -152,6 +195,37 @@ impl State {
             .chain(self.events().cloned().map(Object::Event))
     }
 
+    /// Returns the objects that belong to the cluster, or to one of its nodes, services, tasks or tokens.
+    fn dependent_objects(&self) -> impl Iterator<Item = Object> + '_ {
+        let failure_log_tokens = self.failure_log_tokens.iter().copied();
+        let ports = self.unfiltered_ports.iter().copied();
+        let encryption = Some(self.encryption).filter(|setting| setting.version > 0);
+        let serving = self.serving_nodes();
+        let conditions = self.conditions();
+        let drills = self.capacity_drills().iter().cloned();
+        let settings = self.volume_settings().cloned();
+        let volumes = self.all_volumes();
+        let jobs = self.jobs();
+
+        failure_log_tokens
+            .map(Object::FailureLogToken)
+            .chain(self.suspended_tokens().map(Object::SuspendedToken))
+            .chain(ports.map(Object::UnfilteredPort))
+            .chain(encryption.map(Object::Encryption))
+            .chain(self.route_records().map(Object::Route))
+            .chain(self.webhook_records().map(Object::Webhook))
+            .chain(self.backup_snapshot().map(Object::Backup))
+            .chain(serving.map(|(node, since)| Object::ServingNode(node, since)))
+            .chain(conditions.map(|(node, found)| Object::NodeCondition(node, found.clone())))
+            .chain(self.condition_records())
+            .chain(drills.map(Object::CapacityDrill))
+            .chain(self.turns().cloned().map(Object::Turn))
+            .chain(self.stack_records().map(StackChange).map(Object::Stack))
+            .chain(settings.map(Object::VolumeSettings))
+            .chain(volumes.map(|(name, volume)| Object::Volume(name.clone(), volume.clone())))
+            .chain(jobs.map(|(service, job)| Object::Job(service.id, job.clone())))
+    }
+
     /// Builds a state from its objects, keeping their versions and rebuilding the indexes.
     pub fn from_objects(objects: impl IntoIterator<Item = Object>) -> Self {
         let mut state = Self::default();
@@ -161,7 +235,8 @@ impl State {
         state
     }
 
-    pub(super) fn load(&mut self, object: Object) {
+    #[expect(clippy::too_many_lines, reason = "one arm for each kind of object")]
+    fn load(&mut self, object: Object) {
         match object {
             Object::Meta(meta) => self.meta = meta,
             Object::Cluster(cluster) => self.cluster = Some(cluster),
@@ -200,6 +275,38 @@ impl State {
                 self.removals.insert(node, index);
             }
             Object::Event(event) => self.load_event(event),
+            Object::FailureLogToken(id) => {
+                self.failure_log_tokens.insert(id);
+            }
+            Object::SuspendedToken(id) => {
+                self.suspended_tokens.insert(id);
+            }
+            Object::UnfilteredPort(port) => {
+                self.unfiltered_ports.insert(port);
+            }
+            Object::Encryption(setting) => self.encryption = setting,
+            Object::Route(record) => self.load_route_record(record),
+            Object::Webhook(record) => self.load_webhook(record),
+            Object::Backup(record) => self.load_backup_record(record),
+            Object::ServingNode(node, since) => {
+                self.serving.insert(node, since);
+            }
+            Object::NodeCondition(node, condition) => {
+                self.conditions.insert(node, condition);
+            }
+            Object::TaskCondition(id, condition) => {
+                self.index.strays.extend(condition.is_stray.then_some(id));
+                self.task_conditions.insert(id, condition);
+            }
+            Object::UpdateCondition(id, condition) => {
+                self.update_conditions.insert(id, condition);
+            }
+            Object::CapacityDrill(drill) => self.add_capacity_drill(drill),
+            Object::Turn(turn) => self.load_turn(turn),
+            Object::Stack(record) => self.load_stack_record(record.0),
+            Object::VolumeSettings(settings) => self.load_volume_settings(settings),
+            Object::Volume(name, volume) => self.load_volume(&name, volume),
+            Object::Job(id, job) => self.load_job(id, job),
         }
     }
 }

@@ -16,7 +16,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{ApplyError, Entry, Operation, State};
+use super::{ApplyError, Change, Entry, State};
 use crate::memo::Memo;
 use bindings::{Bindings, DnsNames, have_same_names};
 pub use dns::{Published, RecordOwner};
@@ -39,7 +39,7 @@ pub enum RouteOperation {
     PutPublished(Arc<Published>),
 }
 
-impl From<RouteOperation> for Operation {
+impl From<RouteOperation> for Change {
     fn from(operation: RouteOperation) -> Self {
         Self::Route(operation)
     }
@@ -241,7 +241,7 @@ impl State {
     }
 
     /// The operation that replaces the settings.
-    pub(crate) fn put_route_settings(&self, settings: Settings) -> Operation {
+    pub(crate) fn put_route_settings(&self, settings: Settings) -> Change {
         RouteOperation::PutSettings(self.routes.settings_version, Arc::new(settings)).into()
     }
 

@@ -183,8 +183,8 @@ pub(crate) enum StackRecord {
 pub struct StackChange(pub(crate) StackRecord);
 
 impl StackRecord {
-    pub(crate) fn into_operation(self) -> super::Operation {
-        super::Operation::Stack(StackChange(self))
+    pub(crate) fn into_change(self) -> super::Change {
+        super::Change::Stack(StackChange(self))
     }
 }
 

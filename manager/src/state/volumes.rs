@@ -74,7 +74,7 @@ impl fmt::Display for VolumeUser {
 
 /// All that is known of one volume name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Volume {
+pub struct Volume {
     pub(crate) copies: BTreeMap<NodeId, VolumeCopy>,
     /// The current copy of each user. It is lost if that node has no usable copy.
     pub(crate) users: BTreeMap<VolumeUser, Binding>,
@@ -166,7 +166,7 @@ pub(crate) struct Mount {
 
 /// The cluster-wide part of the records.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct VolumeSettings {
+pub struct VolumeSettings {
     /// For services that do not say.
     pub(crate) on_loss: Option<VolumeLoss>,
     pub(crate) restore: Option<Restore>,

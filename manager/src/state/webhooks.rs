@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use skep_proto::file::Content;
 use skep_proto::time::WallTime;
 
-use super::{ApplyError, Operation, Problem, ProblemKey, Severity, State};
+use super::{ApplyError, Change, Problem, ProblemKey, Severity, State};
 
 /// All webhooks, by name.
 pub(crate) type Webhooks = OrdMap<String, Arc<Webhook>>;
@@ -84,8 +84,8 @@ pub struct WebhookChange {
 }
 
 impl WebhookChange {
-    pub(crate) fn operation(name: &str, webhook: Option<Webhook>) -> Operation {
-        Operation::Webhook(Self {
+    pub(crate) fn change(name: &str, webhook: Option<Webhook>) -> Change {
+        Change::Webhook(Self {
             name: name.to_owned(),
             webhook: webhook.map(Arc::new),
         })
@@ -97,16 +97,16 @@ impl State {
         &self.webhooks
     }
 
-    /// Returns the operations after which each webhook is told of the present problems again. A recovered state does not
+    /// Returns the changes after which each webhook is told of the present problems again. A recovered state does not
     /// know what the receivers have heard since.
-    pub(crate) fn forget_announcements(&self) -> impl Iterator<Item = Operation> {
+    pub(crate) fn forget_announcements(&self) -> impl Iterator<Item = Change> {
         self.webhooks.iter().map(|(name, old)| {
             let webhook = Webhook {
                 announced: BTreeMap::new(),
                 queue: Vec::new(),
                 ..Webhook::clone(old)
             };
-            WebhookChange::operation(name, Some(webhook))
+            WebhookChange::change(name, Some(webhook))
         })
     }
 

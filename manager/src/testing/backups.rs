@@ -12,7 +12,7 @@ use crate::backups::catalog::{Listing, Snapshot};
 use crate::backups::{check, proof, restores, runs, switch};
 use crate::decision::BackupOutput;
 use crate::state::backups::{DumpStage, Edit, Phase, Saved, Settings};
-use crate::state::{BackupChange, Operation, State, VolumeUser};
+use crate::state::{BackupChange, Change, State, VolumeUser};
 
 /// What a node is asked to save.
 #[derive(Clone, Debug)]
@@ -63,8 +63,8 @@ pub struct NodeRestore {
     pub volumes: Vec<String>,
 }
 
-/// Returns the operation of `backup config`.
-pub fn configure() -> Operation {
+/// Returns the change of `backup config`.
+pub fn configure() -> Change {
     let settings = Settings {
         repository: "/backups".to_owned(),
         password_secret: "key".to_owned(),
@@ -73,18 +73,18 @@ pub fn configure() -> Operation {
     Edit::Settings(Some(Arc::new(settings))).into()
 }
 
-/// Returns the operation of `backup now`.
-pub fn request(state: &State, service: &str) -> Operation {
+/// Returns the change of `backup now`.
+pub fn request(state: &State, service: &str) -> Change {
     runs::request(state, service)
 }
 
-/// Returns the operation of `backup cancel`, unless that is refused.
-pub fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Operation> {
+/// Returns the change of `backup cancel`, unless that is refused.
+pub fn cancel(state: &State, service: &str, wall: WallTime) -> Option<Change> {
     runs::cancel(state, service, wall)
 }
 
-/// Returns the operation of `backup check --all`.
-pub fn request_check(state: &State) -> Operation {
+/// Returns the change of `backup check --all`.
+pub fn request_check(state: &State) -> Change {
     check::request(state, true)
 }
 
@@ -93,14 +93,14 @@ pub fn has_failed_check(state: &State) -> bool {
     state.failed_backup_check().is_some()
 }
 
-/// Returns the operation of `backup restore`, unless that is refused.
+/// Returns the change of `backup restore`, unless that is refused.
 pub fn start_restore(
     state: &State,
     (id, now): (RequestId, ClusterTime),
     service: &Service,
     (backup, capture): (String, &Capture),
     node: NodeId,
-) -> Option<Operation> {
+) -> Option<Change> {
     let snapshot = capture.snapshot(backup);
     let request = switch::Request {
         service,
@@ -143,8 +143,8 @@ pub fn proven(state: &State) -> impl Iterator<Item = &String> {
     records.filter_map(|record| Some(&record.drills.passed.as_ref()?.backup))
 }
 
-/// Returns the operations of `backup restore --cancel`.
-pub fn cancel_restore(state: &State, service: &str) -> Vec<Operation> {
+/// Returns the changes of `backup restore --cancel`.
+pub fn cancel_restore(state: &State, service: &str) -> Vec<Change> {
     restores::cancel(state, service)
 }
 

@@ -9,10 +9,10 @@ use skep_proto::time::ClusterTime;
 use crate::decision::Observations;
 use crate::maintenance::requests::{self, ClientStep, TurnRequest};
 pub use crate::plan::Voters;
-use crate::state::{Operation, State, Stop, TurnPhase};
+use crate::state::{Change, State, Stop, TurnPhase};
 
-/// Returns the next operation of a `node reboot`: the request of the turn `id`, or its claim.
-pub fn pursue(state: &State, node: NodeId, id: RequestId, now: ClusterTime) -> Option<Operation> {
+/// Returns the next change of a `node reboot`: the request of the turn `id`, or its claim.
+pub fn pursue(state: &State, node: NodeId, id: RequestId, now: ClusterTime) -> Option<Change> {
     if let Some(turn) = state.turn(node).filter(|turn| turn.id == id) {
         return requests::advance(turn, ClientStep::Claim, now);
     }

@@ -12,7 +12,7 @@ use crate::record::stacks::{read_member, write_phase};
 use crate::stacks::requests::{self, ClientStep};
 use crate::stacks::{history, rollback};
 use crate::state::stacks::{ReleaseSpec, Staged};
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 
 /// The client of one release.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ impl ReleaseClient {
         members: Vec<ReleaseMember>,
         atomic: bool,
         now: ClusterTime,
-    ) -> Vec<Operation> {
+    ) -> Vec<Change> {
         let spec = ReleaseSpec {
             stack: self.stack.to_owned(),
             atomic,
@@ -42,7 +42,7 @@ impl ReleaseClient {
     }
 
     /// Queues a rollback, if there is a release to return to.
-    pub fn roll_back(self, state: &State, now: ClusterTime) -> Option<Vec<Operation>> {
+    pub fn roll_back(self, state: &State, now: ClusterTime) -> Option<Vec<Change>> {
         let target = rollback::target(state, self.stack, 0).ok()?;
         let spec = ReleaseSpec {
             rollback_to: Some(target.number),
@@ -53,7 +53,7 @@ impl ReleaseClient {
     }
 
     /// Renews the lease, if that is due.
-    pub fn renew(self, state: &State, now: ClusterTime) -> Option<Operation> {
+    pub fn renew(self, state: &State, now: ClusterTime) -> Option<Change> {
         self.step(state, ClientStep::Renew, now)
     }
 
@@ -65,11 +65,11 @@ impl ReleaseClient {
         specs: Vec<ServiceSpec>,
         retries: u32,
         now: ClusterTime,
-    ) -> Option<Vec<Operation>> {
+    ) -> Option<Vec<Change>> {
         let release = state.release_with(self.stack, self.id)?;
         let last = requests::submit(state, release, u32::try_from(specs.len()).ok(), now)?;
 
-        let mut operations = Vec::new();
+        let mut changes = Vec::new();
         for (position, spec) in (0..).zip(specs) {
             let old = state.service_named(&spec.name)?;
             let staged = Staged {
@@ -81,14 +81,14 @@ impl ReleaseClient {
                 retries,
                 retry_delay: Duration::from_secs(1),
             };
-            operations.push(requests::stage(self.id, position, staged));
+            changes.push(requests::stage(self.id, position, staged));
         }
-        operations.push(last);
-        Some(operations)
+        changes.push(last);
+        Some(changes)
     }
 
     /// Leaves, as after SIGINT.
-    pub fn cancel(self, state: &State, now: ClusterTime) -> Option<Operation> {
+    pub fn cancel(self, state: &State, now: ClusterTime) -> Option<Change> {
         self.step(state, ClientStep::Finish(""), now)
     }
 
@@ -105,7 +105,7 @@ impl ReleaseClient {
             .collect()
     }
 
-    fn step(self, state: &State, step: ClientStep<'_>, now: ClusterTime) -> Option<Operation> {
+    fn step(self, state: &State, step: ClientStep<'_>, now: ClusterTime) -> Option<Change> {
         requests::advance(state, state.release_with(self.stack, self.id)?, step, now)
     }
 }

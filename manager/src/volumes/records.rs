@@ -7,10 +7,9 @@ use skep_proto::ids::NodeId;
 
 use super::requests::requests;
 use crate::decision::{
-    Call, CallError, CallId, CopyReports, Decisions, ErrorKind, Observations, Output,
-    VolumeRequest, entry_with_operations,
+    Call, CallError, CallId, CopyReports, Decisions, ErrorKind, Observations, Output, VolumeRequest,
 };
-use crate::state::{CopyReport, LogEntry, State, VolumeOperation};
+use crate::state::{CopyReport, Entry, State, VolumeOperation};
 
 /// How long the nodes get to reconnect after a restore, before tasks start without what the others know.
 const RESTORE_WAIT: Duration = Duration::from_secs(15);
@@ -51,8 +50,8 @@ pub(super) fn decide(
     }
 }
 
-fn entry(operation: VolumeOperation) -> LogEntry {
-    entry_with_operations(vec![operation.into()])
+fn entry(operation: VolumeOperation) -> Entry {
+    Entry::new(vec![operation.into()])
 }
 
 /// Returns the operation that is due for the whole cluster.

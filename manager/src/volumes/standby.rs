@@ -6,16 +6,12 @@ use std::time::Duration;
 use skep_proto::level::Feature;
 
 use super::moves::{self, MoveRequest};
-use crate::decision::{
-    Call, CallId, Decisions, Observations, Output, StandbyOutput, StandbyStep, entry_with_change,
-    entry_with_operations,
-};
+use crate::decision::{Call, CallId, Decisions, Observations, Output, StandbyOutput, StandbyStep};
 use crate::plan::costs::{self, Effect, Facts, Kind};
 use crate::plan::standby::{self, VolumeSet};
 use crate::plan::{Pull, SessionState};
 use crate::state::{
-    LogEntry, Standby, StandbyChange, StandbyFailure, StandbyPhase, State, TurnPhase,
-    VolumeOperation,
+    Entry, Standby, StandbyChange, StandbyFailure, StandbyPhase, State, TurnPhase, VolumeOperation,
 };
 
 const STEP: &str = "standby copies";
@@ -26,8 +22,8 @@ const FAILOVER_CHECK: Duration = Duration::from_secs(1);
 /// Maximum length in bytes of a stored error.
 const MAX_ERROR: usize = 512;
 
-fn changed(standby: &Standby, change: StandbyChange) -> LogEntry {
-    entry_with_operations(vec![VolumeOperation::Standby(standby.id, change).into()])
+fn changed(standby: &Standby, change: StandbyChange) -> Entry {
+    Entry::new(vec![VolumeOperation::Standby(standby.id, change).into()])
 }
 
 pub(super) fn decide(
@@ -142,7 +138,7 @@ fn perform(
 }
 
 /// Compares the records with what the services ask for.
-fn reconcile(state: &State, observed: &Observations, decisions: &mut Decisions) -> Vec<LogEntry> {
+fn reconcile(state: &State, observed: &Observations, decisions: &mut Decisions) -> Vec<Entry> {
     let wanted = state
         .services()
         .flat_map(|service| standby::wanted(state, service));
@@ -185,7 +181,7 @@ fn is_obsolete(state: &State, standby: &Standby, wanted: &BTreeSet<VolumeSet>) -
         && (has_other_volumes || standby::owner(state, standby).is_none())
 }
 
-fn fail_over(state: &State, observed: &Observations, standby: &Standby) -> Option<LogEntry> {
+fn fail_over(state: &State, observed: &Observations, standby: &Standby) -> Option<Entry> {
     // The source may have returned, and not count as up yet.
     let session = observed
         .liveness
@@ -203,7 +199,7 @@ fn keep_one(
     observed: &Observations,
     set: &VolumeSet,
     decisions: &mut Decisions,
-) -> Option<LogEntry> {
+) -> Option<Entry> {
     let mut is_sound = |standby: &&Standby| {
         let Some(node) = state.node(standby.node) else {
             return false;
@@ -240,7 +236,7 @@ fn keep_one(
             source: set.source,
             node: standby::choose_node(state, set)?,
         };
-        return Some(entry_with_operations(vec![operation.into()]));
+        return Some(Entry::new(vec![operation.into()]));
     };
 
     let is_in_sync = best.capture.is_some() && standby::responds(state, best.node);
@@ -250,7 +246,7 @@ fn keep_one(
 }
 
 /// Starts a move that the costs of the active maintenance turn call for.
-fn switch_for_turn(state: &State, observed: &Observations) -> Option<LogEntry> {
+fn switch_for_turn(state: &State, observed: &Observations) -> Option<Entry> {
     let turn = state
         .active_turn()
         .filter(|turn| turn.phase == TurnPhase::Evacuating)?;
@@ -279,7 +275,7 @@ fn switch_for_turn(state: &State, observed: &Observations) -> Option<LogEntry> {
                 shared: &shared,
             };
             let record = moves::prepare(state, request, view.conditions()).ok()?;
-            moves::start(state, record).map(entry_with_change)
+            moves::start(state, record).map(Entry::from)
         })
 }
 

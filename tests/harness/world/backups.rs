@@ -6,7 +6,7 @@ mod temporary;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use skep_manager::state::{Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser};
+use skep_manager::state::{Change, Entry, State, VolumeOperation, VolumeUser};
 use skep_manager::testing::backups::{self, Capture, NodeRestore};
 use skep_manager::testing::{BackupCall, BackupOutput, ErrorKind, Output};
 use skep_proto::ids::{NodeId, RequestId, TaskId};
@@ -108,10 +108,10 @@ impl Oracle {
     }
 
     /// Follows a committed entry. Returns whether it switches a service to a backup.
-    pub(super) fn observe(&self, state: &State, entry: &LogEntry, disks: &mut Disks) -> bool {
+    pub(super) fn observe(&self, state: &State, entry: &Entry, disks: &mut Disks) -> bool {
         let mut has_switched = false;
-        for operation in &entry.operations {
-            let Operation::Volume(VolumeOperation::Restore {
+        for operation in &entry.changes {
+            let Change::Volume(VolumeOperation::Restore {
                 name,
                 users,
                 number,
@@ -236,7 +236,7 @@ impl World {
             is_damaged: seed.is_multiple_of(2),
             ..Oracle::default()
         });
-        world.begin_with_entry(LogEntry::new(Entry::default(), vec![backups::configure()]));
+        world.begin_with_entry(Entry::new(vec![backups::configure()]));
         world
     }
 
@@ -314,12 +314,7 @@ impl World {
                 wall,
                 ..Entry::default()
             };
-            self.propose(
-                number,
-                leader,
-                LogEntry::new(entry, operations),
-                Kind::Backups,
-            );
+            self.propose(number, leader, entry.with(operations), Kind::Backups);
         }
     }
 

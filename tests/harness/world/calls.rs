@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use skep_manager::record::{decode_log_entry, encode_log_entry};
+use skep_manager::record::{decode_entry, encode_entry};
+use skep_manager::state::Change;
 use skep_manager::testing::{Call, CallError, CallId, ErrorKind, Output, Proposal};
 use skep_proto::ids::NodeId;
 
@@ -67,11 +68,13 @@ impl World {
     pub(super) fn commit_proposal(&mut self, number: u64, leader: &mut Leader, proposal: Proposal) {
         let (time, wall) = self.time(number);
         for mut entry in proposal.entries {
-            (entry.entry.time, entry.entry.wall) = (time, wall);
+            (entry.time, entry.wall) = (time, wall);
             self.plant_scheduling_bug(&mut entry);
             self.plant_routing_bug(&mut entry);
 
-            assert_eq!(decode_log_entry(&encode_log_entry(&entry)).unwrap(), entry);
+            let stored = decode_entry(&encode_entry(&entry)).unwrap();
+            entry.changes.sort_by_key(Change::applies_last);
+            assert_eq!(stored, entry);
             self.propose(
                 number,
                 leader,

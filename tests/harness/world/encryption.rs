@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::state::{Change, Entry, LogEntry, State};
+use skep_manager::state::{Change, Entry, State};
 use skep_manager::testing::{encryption_policy, request_encryption};
 use skep_proto::encryption::{EncryptionPolicy, EncryptionStage};
 use skep_proto::ids::NodeId;
@@ -123,13 +123,12 @@ impl World {
             return;
         }
 
-        let changes = describe_kernels(&state);
-        let mut operations = Vec::new();
+        let mut changes = describe_kernels(&state);
         if changes.is_empty() && self.rng.in_thousand(40) {
             let requests = [true, false].map(|enabled| request_encryption(&state, enabled));
-            operations.extend(requests.into_iter().flatten());
+            changes.extend(requests.into_iter().flatten());
         }
-        if !changes.is_empty() || !operations.is_empty() {
+        if !changes.is_empty() {
             let (time, wall) = self.time(number);
             let entry = Entry {
                 time,
@@ -137,7 +136,6 @@ impl World {
                 changes,
                 ..Entry::default()
             };
-            let entry = LogEntry::new(entry, operations);
             self.propose(number, leader, entry, Kind::Encryption);
         }
     }

@@ -1,7 +1,7 @@
 //! The work of a simulated leader, even a stale one: it serves users, decides, collects reports and sends assignments.
 
 use skep_manager::plan::Ids;
-use skep_manager::state::{ApplyError, LogEntry, Outcome};
+use skep_manager::state::{ApplyError, Entry, Outcome};
 use skep_manager::testing::{CallId, Decider};
 use skep_proto::ids::RequestId;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -204,7 +204,7 @@ impl World {
         }
         if actions.commits_plan || !plan.changes.is_empty() {
             let kind = Kind::Plan(plan.looked.is_some());
-            let entry = LogEntry::new(plan.into_entry(time, wall), actions.plan_operations);
+            let entry = plan.into_entry(time, wall);
             self.propose(number, leader, entry, kind);
         }
         for proposal in proposals {
@@ -218,15 +218,9 @@ impl World {
         manager.is_some_and(|it| it.has_space(self.now))
     }
 
-    pub(super) fn propose(
-        &mut self,
-        number: u64,
-        leader: &mut Leader,
-        entry: impl Into<LogEntry>,
-        kind: Kind,
-    ) {
+    pub(super) fn propose(&mut self, number: u64, leader: &mut Leader, entry: Entry, kind: Kind) {
         if let Some(manager) = self.managers.get_mut(&number) {
-            let at = manager.write(Payload::Entry(entry.into().into()));
+            let at = manager.write(Payload::Entry(entry.into()));
             leader.wait_for(kind, at, self.now);
         }
     }

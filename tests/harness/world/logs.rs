@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use skep_manager::state::{
-    Change, CopyReport, LogEntry, Operation, RouteOperation, State, VolumeOperation, VolumeUser,
+    Change, CopyReport, Entry, RouteOperation, State, VolumeOperation, VolumeUser,
 };
 use skep_proto::cluster::Cluster;
 use skep_proto::file::Content;
@@ -18,7 +18,7 @@ use super::rng::Rng;
 use super::{MACHINES, World, maintenance, pauses, stacks, volumes};
 
 /// Entries with their log indexes.
-pub type Log = Vec<(u64, LogEntry)>;
+pub type Log = Vec<(u64, Entry)>;
 
 /// Runs each kind of world with `seed`, and returns the committed logs by name.
 ///
@@ -68,8 +68,9 @@ pub fn with_busy_volumes() -> Vec<(String, Log)> {
     logs.sort_by_key(|(_, log)| {
         Reverse(
             log.iter()
-                .map(|(_, entry)| entry.operations.len())
-                .sum::<usize>(),
+                .flat_map(|(_, entry)| &entry.changes)
+                .filter(|change| matches!(change, Change::Volume(_)))
+                .count(),
         )
     });
 
@@ -94,7 +95,7 @@ impl World {
         let mut entries = Log::new();
         for (index, record) in (1..).zip(&self.log) {
             if let Payload::Entry(entry) = &record.what {
-                entries.push((index, LogEntry::clone(entry)));
+                entries.push((index, Entry::clone(entry)));
             }
         }
         entries
@@ -111,11 +112,11 @@ fn disturb(mut log: Log, seed: u64) -> Log {
     let half = log.len() / 2;
 
     for (position, (index, entry)) in log.iter_mut().enumerate() {
-        if position >= half && !entry.entry.atomic && rng.in_thousand(400) {
-            entry.entry.changes.extend(draw_change(&state, &mut rng));
-            entry.operations.push(draw_operation(&state, &mut rng));
+        if position >= half && !entry.atomic && rng.in_thousand(400) {
+            entry.changes.extend(draw_change(&state, &mut rng));
+            entry.changes.push(draw_operation(&state, &mut rng));
         }
-        state.apply_log_entry(*index, entry);
+        state.apply(*index, entry);
     }
     log
 }
@@ -145,7 +146,7 @@ fn draw_change(state: &State, rng: &mut Rng) -> Option<Change> {
     }
 }
 
-fn draw_operation(state: &State, rng: &mut Rng) -> Operation {
+fn draw_operation(state: &State, rng: &mut Rng) -> Change {
     let node = draw_node(rng);
     let operation = match rng.below(16) {
         0 => VolumeOperation::Resume,

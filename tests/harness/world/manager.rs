@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::state::{LogEntry, State};
+use skep_manager::state::{Entry, State};
 
 use super::clock::{Anchor, WallClock};
 use super::leader::Leader;
@@ -39,7 +39,7 @@ pub enum Payload {
     /// Nothing: the first of each leader.
     Blank,
     /// What is to be applied.
-    Entry(Arc<LogEntry>),
+    Entry(Arc<Entry>),
     /// Who takes part from here on.
     Members(Arc<Members>),
 }
@@ -494,8 +494,8 @@ impl Manager {
 fn half(record: Record) -> Record {
     let what = match record.what {
         Payload::Entry(entry) => {
-            let mut entry = LogEntry::clone(&entry);
-            entry.entry.changes.truncate(entry.entry.changes.len() / 2);
+            let mut entry = Entry::clone(&entry);
+            entry.changes.truncate(entry.changes.len() / 2);
             Payload::Entry(Arc::new(entry))
         }
         Payload::Blank | Payload::Members(_) => Payload::Blank,

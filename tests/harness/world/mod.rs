@@ -46,7 +46,7 @@ mod writers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use skep_manager::state::{Change, Entry, LogEntry, Outcome, State, VolumeOperation};
+use skep_manager::state::{Change, Entry, Outcome, State, VolumeOperation};
 use skep_proto::assignment::Assignment;
 use skep_proto::ids::NodeId;
 use skep_proto::level::{KNOWN, MINIMUM};
@@ -239,7 +239,7 @@ pub fn simulate_with_bind_mounts(seed: u64) -> Result<VolumeSummary, Vec<Invaria
 
 /// Founds the cluster in the middle of a rolling upgrade: every other node runs the previous release, and with every other
 /// seed the cluster's level has not risen yet.
-fn first_entry(seed: u64) -> LogEntry {
+fn first_entry(seed: u64) -> Entry {
     let level_for = |number: u64| {
         if number.is_multiple_of(2) {
             KNOWN
@@ -266,7 +266,7 @@ fn first_entry(seed: u64) -> LogEntry {
     };
     // Only the worlds with volumes have a user who helps a task that waits for its data.
     let records = VolumeOperation::Enable(Some(VolumeLoss::Empty));
-    LogEntry::new(entry, vec![records.into()])
+    entry.with(vec![records.into()])
 }
 
 impl World {
@@ -281,7 +281,7 @@ impl World {
         let mut world = Self::new(seed, None);
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
         let wait = VolumeOperation::SetOnLoss(None).into();
-        world.begin_with_entry(LogEntry::new(Entry::default(), vec![wait]));
+        world.begin_with_entry(Entry::new(vec![wait]));
         world
     }
 
@@ -380,13 +380,13 @@ impl World {
 
     /// Puts an entry into all logs, before anything else happens.
     fn begin_with(&mut self, changes: Vec<Change>) {
-        self.begin_with_entry(LogEntry::from(Entry {
+        self.begin_with_entry(Entry {
             changes,
             ..Entry::default()
-        }));
+        });
     }
 
-    fn begin_with_entry(&mut self, entry: LogEntry) {
+    fn begin_with_entry(&mut self, entry: Entry) {
         let entry = Arc::new(entry);
         for manager in self.managers.values_mut() {
             manager.write(Payload::Entry(entry.clone()));
@@ -438,10 +438,7 @@ impl World {
         let manager = self.managers.get_mut(&number)?;
         let before = manager.state.clone();
         let bug = self.bug.filter(|bug| *bug != Bug::UnknownTaskPanics);
-        let outcome = match bug {
-            Some(_) => bug::apply(bug, number, &mut manager.state, place as u64, &entry.entry),
-            None => manager.state.apply_log_entry(place as u64, entry),
-        };
+        let outcome = bug::apply(bug, number, &mut manager.state, place as u64, entry);
         let after = manager.state.clone();
         if place > self.checked {
             self.checked = place;
@@ -456,7 +453,7 @@ impl World {
         Some((place, outcome))
     }
 
-    fn check_states(&mut self, before: &State, after: &State, entry: &LogEntry) {
+    fn check_states(&mut self, before: &State, after: &State, entry: &Entry) {
         let newest = |state: &State| state.files().map(|file| file.newest()).sum::<u64>();
         self.summary.rotations += newest(after).saturating_sub(newest(before).max(2));
         if after.tasks().count() > before.tasks().count() {
@@ -552,7 +549,7 @@ impl World {
             if let Some(record) = self.rng.pick(&self.log)
                 && let Payload::Entry(entry) = &record.what
             {
-                changes.extend(self.rng.pick(&entry.entry.changes).cloned());
+                changes.extend(self.rng.pick(&entry.changes).cloned());
             }
         }
         let entry = Entry {

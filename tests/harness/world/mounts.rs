@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use skep_manager::state::{Entry, LogEntry, Operation, State, VolumeOperation};
+use skep_manager::state::{Change, Entry, State, VolumeOperation};
 use skep_manager::testing::backups::Capture;
 use skep_proto::assignment::{AssignedTask, MountData, TaskData};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
@@ -107,9 +107,9 @@ fn has_share(task: &AssignedTask) -> bool {
 }
 
 impl Oracle {
-    pub(super) fn observe(&mut self, before: &State, after: &State, entry: &LogEntry) {
-        for operation in &entry.operations {
-            if let Operation::Volume(VolumeOperation::TaskData(task, _)) = operation {
+    pub(super) fn observe(&mut self, before: &State, after: &State, entry: &Entry) {
+        for operation in &entry.changes {
+            if let Change::Volume(VolumeOperation::TaskData(task, _)) = operation {
                 self.reported.insert(*task);
             }
         }
@@ -275,12 +275,7 @@ impl World {
                 wall,
                 ..Entry::default()
             };
-            self.propose(
-                number,
-                leader,
-                LogEntry::new(entry, operations),
-                Kind::Volumes,
-            );
+            self.propose(number, leader, entry.with(operations), Kind::Volumes);
         }
     }
 }

@@ -11,9 +11,7 @@ use std::time::Duration;
 
 use skep_manager::plan::Plan;
 use skep_manager::routes::{ProxyReport, backends, sampled_tasks, served};
-use skep_manager::state::{
-    Change, Entry, Issued, LogEntry, Operation, RouteOperation, State, VolumeOperation,
-};
+use skep_manager::state::{Change, Entry, Issued, RouteOperation, State, VolumeOperation};
 use skep_manager::testing::{Output, listening};
 use skep_proto::file::Content;
 use skep_proto::ids::{NodeId, TaskId};
@@ -95,11 +93,11 @@ pub fn simulate_with_routes(
 ///
 /// # Panics
 /// If they are refused.
-pub fn enable_acme() -> Operation {
+pub fn enable_acme() -> Change {
     acme_with(&[])
 }
 
-fn acme_with(others: &[(&str, &str)]) -> Operation {
+fn acme_with(others: &[(&str, &str)]) -> Change {
     let changes = [("acme", "on"), ("acme-directory", "https://ca.test")]
         .iter()
         .chain(others);
@@ -135,13 +133,10 @@ impl World {
         (world.user.routes, world.routing.bug) = (true, bug);
         world.routing.outside.ignores_changes = bug == Some(RoutingBug::KeepsRecords);
         (world.user.volumes, world.disks) = (true, Some(volumes::Disks::default()));
-        world.begin_with_entry(LogEntry::new(
-            Entry::default(),
-            vec![
-                VolumeOperation::SetOnLoss(None).into(),
-                acme_with(visitors::settings(seed)),
-            ],
-        ));
+        world.begin_with_entry(Entry::new(vec![
+            VolumeOperation::SetOnLoss(None).into(),
+            acme_with(visitors::settings(seed)),
+        ]));
         world
     }
 
@@ -217,12 +212,12 @@ impl World {
         Some(Ok(Output::Certificate(result)))
     }
 
-    pub(super) fn plant_routing_bug(&self, entry: &mut LogEntry) {
-        for operation in &mut entry.operations {
-            if let Operation::Route(RouteOperation::PutCertificate(_, record)) = operation
+    pub(super) fn plant_routing_bug(&self, entry: &mut Entry) {
+        for operation in &mut entry.changes {
+            if let Change::Route(RouteOperation::PutCertificate(_, record)) = operation
                 && self.routing.bug == Some(RoutingBug::ForgetsBackoff)
             {
-                Arc::make_mut(record).retry_at = entry.entry.time;
+                Arc::make_mut(record).retry_at = entry.time;
             }
         }
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_manager::plan::{Plan, check_affinity};
-use skep_manager::state::{Change, Entry, LogEntry, Operation, RunStatus, State};
+use skep_manager::state::{Change, Entry, RunStatus, State};
 use skep_manager::testing::cron;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::node::Node;
@@ -166,12 +166,12 @@ impl World {
                 wall,
                 ..Entry::default()
             };
-            self.propose(number, leader, LogEntry::new(entry, operations), Kind::Jobs);
+            self.propose(number, leader, entry.with(operations), Kind::Jobs);
         }
     }
 
-    pub(super) fn plant_scheduling_bug(&self, entry: &mut LogEntry) {
-        if let Some(Operation::PutJob(_, job)) = entry.operations.first_mut()
+    pub(super) fn plant_scheduling_bug(&self, entry: &mut Entry) {
+        if let Some(Change::PutJob(_, job)) = entry.changes.first_mut()
             && self.scheduling.bug == Some(SchedulingBug::DoubleRun)
             && let [.., before, last] = &mut Arc::make_mut(job).runs[..]
         {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::state::{Change, LogEntry, Operation, State};
+use skep_manager::state::{Change, Entry, State};
 use skep_manager::testing::stacks::ReleaseClient;
 use skep_proto::ids::RequestId;
 use skep_proto::option::BACKUP;
@@ -166,7 +166,7 @@ impl Job {
         spec.to_run_once()
     }
 
-    fn begin(&self, state: &State, now: ClusterTime) -> Option<Vec<Operation>> {
+    fn begin(&self, state: &State, now: ClusterTime) -> Option<Vec<Change>> {
         if self.kind == Kind::Rollback {
             return self.client.roll_back(state, now);
         }
@@ -190,23 +190,23 @@ impl Job {
     }
 
     /// Fills `entry` with the job's next request, if it has one.
-    pub(super) fn request(&self, state: &State, mut entry: LogEntry) -> Option<LogEntry> {
-        let now = entry.entry.time;
+    pub(super) fn request(&self, state: &State, mut entry: Entry) -> Option<Entry> {
+        let now = entry.time;
         let Some(phase) = self.client.phase(state) else {
-            entry.operations = self.begin(state, now)?;
+            entry.changes = self.begin(state, now)?;
             return Some(entry);
         };
         if self.is_cancelled && phase <= ReleasePhase::Applying {
-            entry.operations.push(self.client.cancel(state, now)?);
+            entry.changes.push(self.client.cancel(state, now)?);
         } else if let Some(submission) = self.submit(state, now) {
-            entry.operations = submission;
+            entry.changes = submission;
         } else {
-            entry.operations.push(self.client.renew(state, now)?);
+            entry.changes.push(self.client.renew(state, now)?);
         }
         Some(entry)
     }
 
-    fn submit(&self, state: &State, now: ClusterTime) -> Option<Vec<Operation>> {
+    fn submit(&self, state: &State, now: ClusterTime) -> Option<Vec<Change>> {
         let retries = u32::from(self.version.is_multiple_of(2));
         self.client.submit(
             state,

@@ -10,7 +10,7 @@ use std::time::Duration;
 use skep_manager::plan::fence;
 use skep_manager::plan::standby::{promotable, promotion};
 use skep_manager::state::{
-    Change, Entry, LogEntry, Standby, StandbyCapture, StandbyPhase, State, VolumeUser,
+    Change, Entry, Standby, StandbyCapture, StandbyPhase, State, VolumeUser,
 };
 use skep_manager::testing::{ErrorKind, Output, StandbyOutput, StandbyStep};
 use skep_proto::ids::{NodeId, TaskId};
@@ -231,10 +231,10 @@ impl World {
         }
 
         let mut entry = if !changes.is_empty() {
-            LogEntry::from(Entry {
+            Entry {
                 changes,
                 ..Entry::default()
-            })
+            }
         } else if let Ok(standby) = promotable(&state, VOLUME)
             && !is_automatic
             && self.rng.in_thousand(30)
@@ -243,8 +243,8 @@ impl World {
         } else {
             return;
         };
-        entry.entry.time = time;
-        entry.entry.wall = wall;
+        entry.time = time;
+        entry.wall = wall;
         self.propose(number, leader, entry, Kind::Standby);
     }
 

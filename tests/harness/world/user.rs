@@ -7,7 +7,7 @@ use std::time::Duration;
 use skep_manager::plan::{
     Author, aborted, new_network, paused, promoted, resumed, revised, rolled_back, with_canary,
 };
-use skep_manager::state::{Answer, ApplyError, Change, Entry, LogEntry, State};
+use skep_manager::state::{Answer, ApplyError, Change, Entry, State};
 use skep_manager::testing::maintenance::pursue;
 use skep_manager::testing::{Choice, choose};
 use skep_proto::constraint::{Constraint, Key};
@@ -421,26 +421,26 @@ pub fn entry(
     pending: &PendingCommand,
     state: &State,
     (time, wall): (ClusterTime, WallTime),
-) -> Option<LogEntry> {
-    let mut entry = LogEntry::from(Entry {
+) -> Option<Entry> {
+    let mut entry = Entry {
         time,
         wall,
         request: Some(pending.request),
         by: "user@host".into(),
         atomic: true,
         ..Entry::default()
-    });
+    };
     let (change, response) = match &pending.command {
         Command::UseVolume(choice) => {
-            entry.operations.push(choose(state, choice).ok()?.into());
+            entry.changes.push(choose(state, choice).ok()?.into());
             return Some(entry);
         }
         Command::Reboot(node, turn) => {
-            entry.operations.push(pursue(state, *node, *turn, time)?);
+            entry.changes.push(pursue(state, *node, *turn, time)?);
             return Some(entry);
         }
         Command::Version(request) => {
-            entry.entry.changes = request.changes(&state.clone().at(time))?;
+            entry.changes = request.changes(&state.clone().at(time))?;
             return Some(entry);
         }
         Command::Stack(job) => return job.request(state, entry),
@@ -490,7 +490,7 @@ pub fn entry(
             (Change::DeleteNetwork { network, version }, Answer::Done)
         }
     };
-    (entry.entry.changes, entry.entry.answer) = (vec![change], response);
+    (entry.changes, entry.answer) = (vec![change], response);
     Some(entry)
 }
 

@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_manager::state::{
-    Change, CopyReport, Entry, LogEntry, Operation, State, VolumeOperation, VolumeUser,
-};
+use skep_manager::state::{Change, CopyReport, Entry, State, VolumeOperation, VolumeUser};
 use skep_manager::testing::Choice;
 use skep_manager::testing::{CopyReports, ErrorKind, Output, VolumeRequest, inspect_request};
 use skep_proto::assignment::AssignedTask;
@@ -162,7 +160,7 @@ impl Disks {
 
     /// Notes the faults and commands that allow a loss, and the tasks that have taken another slot. Returns whether the
     /// entry is a user's choice of a copy.
-    pub(super) fn observe(&mut self, state: &State, entry: &LogEntry) -> bool {
+    pub(super) fn observe(&mut self, state: &State, entry: &Entry) -> bool {
         for (id, name) in self.copies.keys() {
             if name == DISPOSABLE || state.node(*id).is_none() {
                 self.excused.insert(name.clone());
@@ -192,8 +190,7 @@ impl Disks {
             })
         });
 
-        let Some(Operation::Volume(VolumeOperation::Use { name, .. })) = entry.operations.first()
-        else {
+        let Some(Change::Volume(VolumeOperation::Use { name, .. })) = entry.changes.first() else {
             return false;
         };
         self.excused.insert(name.clone());

@@ -92,12 +92,12 @@ impl Control {
 
             // The first backup shows that the repository can be written to.
             let store = |state: &State| {
-                let mut operations = vec![Edit::Settings(Some(Arc::new(new.clone()))).into()];
-                operations.extend((!new.is_read_only).then(|| runs::request(state, CLUSTER)));
+                let mut changes = vec![Edit::Settings(Some(Arc::new(new.clone()))).into()];
+                changes.extend((!new.is_read_only).then(|| runs::request(state, CLUSTER)));
                 if !state.is_backup_repository(&new.repository) {
-                    operations.extend(runs::restart_all(state));
+                    changes.extend(runs::restart_all(state));
                 }
-                Ok(operations)
+                Ok(changes)
             };
             self.change_backups(&message.request, &store).await?;
             response.run =
@@ -170,10 +170,8 @@ impl Control {
         }
 
         check(&settings).map_err(Status::invalid_argument)?;
-        let edit = Edit::Settings(Some(Arc::new(settings)));
-        self.commit_with(request, Answer::Done, changes, vec![edit.into()])
-            .await
-            .map(drop)
+        changes.push(Edit::Settings(Some(Arc::new(settings))).into());
+        self.commit(request, Answer::Done, changes).await.map(drop)
     }
 
     /// Refuses a new content for the secret with the repository's password, unless the repository has that key.

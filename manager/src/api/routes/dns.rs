@@ -11,7 +11,7 @@ use crate::plan::routes::dns::{CallResult, lack_of_addresses};
 use crate::routes::dns::provider::{Provider, put_credentials, stored_credentials};
 use crate::routes::served;
 use crate::state::routes::dns::DnsSettings;
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 
 /// It comes with the settings, but is stored apart from them and never shown.
 pub(super) const CREDENTIALS: &str = "dns-credentials";
@@ -64,7 +64,7 @@ pub(super) async fn verify(
 }
 
 /// Returns the operation that stores new credentials, or drops those of a removed provider.
-pub(super) fn store(state: &State, new: &Settings, credentials: Option<&str>) -> Option<Operation> {
+pub(super) fn store(state: &State, new: &Settings, credentials: Option<&str>) -> Option<Change> {
     if new.dns.provider.is_none() {
         return (!stored_credentials(state).is_empty()).then(|| put_credentials(state, &[]));
     }

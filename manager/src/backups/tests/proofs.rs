@@ -12,13 +12,13 @@ fn check_call(world: &World) -> BackupCall {
 
 pub(crate) fn fail_check(world: &mut World) {
     set_up(world);
-    world.operate(check::request(&world.state, true));
+    world.change(check::request(&world.state, true));
     world.tick();
     end(world, check_call(world), Err(ErrorKind::Refused));
 }
 
 pub(crate) fn pass_check(world: &mut World) {
-    world.operate(check::request(&world.state, true));
+    world.change(check::request(&world.state, true));
     serve(world);
 }
 
@@ -27,7 +27,7 @@ pub(crate) fn fail_drill(world: &mut World) {
     start(world, 1, true);
     end(world, BackupCall::Fetch(RESTORE), Err(ErrorKind::Refused));
     assert_eq!(finish(world), "no luck");
-    world.operate(Edit::Restore(RESTORE, None).into());
+    world.change(Edit::Restore(RESTORE, None).into());
 }
 
 pub(crate) fn pass_drill(world: &mut World) {
@@ -49,13 +49,13 @@ fn complete_drill(world: &mut World) {
         Ok(BackupOutput::HasCheck(true)),
     );
     assert_eq!(finish(world), "");
-    world.operate(Edit::Restore(RESTORE, None).into());
+    world.change(Edit::Restore(RESTORE, None).into());
 }
 
 fn configure(world: &mut World, change: fn(&mut Settings)) {
     let mut settings = world.state.backup_settings().unwrap().clone();
     change(&mut settings);
-    world.operate(Edit::Settings(Some(Arc::new(settings))).into());
+    world.change(Edit::Settings(Some(Arc::new(settings))).into());
     world.tick();
 }
 
@@ -90,7 +90,7 @@ fn nothing_is_removed_from_a_damaged_or_append_only_repository() {
     assert!(!is_maintained(&mut world));
 
     // A part of the data would not take back the failure.
-    world.operate(check::request(&world.state, false));
+    world.change(check::request(&world.state, false));
     assert!(world.state.backup_check().unwrap().reads_all);
 
     configure(&mut world, |settings| {
@@ -216,8 +216,8 @@ fn a_run_shows_its_failed_attempt_and_can_be_cancelled() {
     );
     assert_eq!(runs::visited(&world.state, false).len(), 2);
 
-    world.operate(runs::request(&world.state, "app"));
-    world.operate(runs::cancel(&world.state, "app", world.facts.wall).unwrap());
+    world.change(runs::request(&world.state, "app"));
+    world.change(runs::cancel(&world.state, "app", world.facts.wall).unwrap());
     world.run(2);
     let last = record(&world).last.clone().unwrap();
     assert_eq!(

@@ -1,14 +1,14 @@
 //! Restores that replace a copy which other slots or services have as well.
 
 use super::*;
-use crate::state::{Operation, VolumeOperation};
+use crate::state::{Change, VolumeOperation};
 
 /// Returns the slots that a restore of `app.1` on a node gives the restored copy, and its warnings.
 fn affected(world: &World, node: u128) -> (Vec<String>, Vec<String>) {
     let restore = plan(world, node, false).unwrap();
-    let (_, operations) = switch::switch(&world.state, &restore).unwrap();
-    let [Operation::Volume(VolumeOperation::Restore { users, .. })] = &operations[..] else {
-        panic!("{operations:?}");
+    let changes = switch::switch(&world.state, &restore).unwrap();
+    let [Change::Volume(VolumeOperation::Restore { users, .. })] = &changes[..] else {
+        panic!("{changes:?}");
     };
     let users = users.iter().map(ToString::to_string).collect();
     (users, switch::warnings(&world.state, &restore))

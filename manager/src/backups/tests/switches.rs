@@ -19,7 +19,7 @@ fn plan_from(world: &World, service: &str, snapshot: &Snapshot) -> Result<Restor
 
 fn fetch(world: &mut World, snapshot: &Snapshot) {
     let restore = plan_from(world, "app", snapshot).unwrap();
-    world.operate(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+    world.change(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
     world.tick();
     fetched(world);
 }
@@ -221,7 +221,7 @@ fn a_node_gets_no_task_before_its_restored_directory() {
     let mut backup = snapshot("new", 0);
     backup.sources.insert("/srv/site".to_owned(), 1);
     let restore = plan_from(&world, "app", &backup).unwrap();
-    world.operate(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+    world.change(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
     world.tick();
 
     let fetched = Ok(BackupOutput::Fetched(BTreeMap::new()));

@@ -40,10 +40,10 @@ impl CaService {
             return Err(refusal(&format!("this machine cannot: {reason}")));
         }
 
-        let operation =
+        let change =
             encryption::request(state, true).map_err(|error| refusal(&format!("skep {error}")))?;
-        if let Some(operation) = operation {
-            let proposed = self.store.propose_with(Entry::default(), vec![operation]);
+        if let Some(change) = change {
+            let proposed = self.store.propose(Entry::new(vec![change]));
             proposed
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?;

@@ -191,7 +191,7 @@ fn write_to_image_volume(world: &mut World) {
         is_leased: false,
     };
     let task = world.state.tasks().next().unwrap().id;
-    world.operate(crate::state::VolumeOperation::TaskData(task, data).into());
+    world.change(crate::state::VolumeOperation::TaskData(task, data).into());
 }
 
 #[test]

@@ -17,7 +17,7 @@ use super::*;
 use crate::builders;
 use crate::decision::MoveStep;
 use crate::plan::{Unresponsive, UnresponsiveNodes};
-use crate::state::{Change, Entry, Issued, LogEntry, VolumeOperation};
+use crate::state::{Change, Entry, Issued, VolumeOperation};
 
 const START: u64 = 1_800_000_000_000;
 const HOUR: u64 = 3_600_000;
@@ -79,10 +79,7 @@ impl Leader {
             changes,
             ..Entry::default()
         };
-        let outcome = leader.apply(LogEntry::new(
-            entry,
-            vec![VolumeOperation::Enable(None).into()],
-        ));
+        let outcome = leader.apply(entry.with(vec![VolumeOperation::Enable(None).into()]));
         assert!(outcome.is_fully_applied(), "{outcome:?}");
         leader
     }
@@ -95,15 +92,12 @@ impl Leader {
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
         let change = Change::PutService(Arc::new(builders::service(ServiceId::new(1), spec)));
-        assert!(
-            self.apply(crate::decision::entry_with_change(change))
-                .is_fully_applied()
-        );
+        assert!(self.apply(Entry::new(vec![change])).is_fully_applied());
     }
 
-    fn apply(&mut self, mut entry: LogEntry) -> Outcome {
-        entry.entry.time = self.now;
-        self.state.apply_log_entry(self.state.applied() + 1, &entry)
+    fn apply(&mut self, mut entry: Entry) -> Outcome {
+        entry.time = self.now;
+        self.state.apply(self.state.applied() + 1, &entry)
     }
 
     /// Decides until nothing is proposed, and returns when the next pass is due.
@@ -123,7 +117,7 @@ impl Leader {
             }
 
             if actions.commits_plan {
-                self.apply(actions.plan.into_entry(self.now, wall).into());
+                self.apply(actions.plan.into_entry(self.now, wall));
             }
             for Proposal {
                 source,
@@ -264,7 +258,7 @@ fn the_ca_brings_forward_the_renewal_of_the_certificate_that_it_means() {
     let acme = [("acme".to_owned(), "on".to_owned())].into();
     let settings = crate::routes::Settings::default().with(&acme).unwrap();
     let settings = leader.state.put_route_settings(settings);
-    leader.apply(crate::decision::entry_with_operations(vec![settings]));
+    leader.apply(Entry::new(vec![settings]));
     let [now, expiry] = [START, START + 100 * HOUR].map(WallTime::from_unix_millis);
     let served = crate::routes::served(&leader.state);
     let order = &crate::routes::certificates::wanted(&leader.state, &served)["a.test"];
@@ -273,7 +267,7 @@ fn the_ca_brings_forward_the_renewal_of_the_certificate_that_it_means() {
         Issued::new(Content::new(vec![1]), now, expiry),
         now,
     );
-    leader.apply(crate::decision::entry_with_operations(vec![issued]));
+    leader.apply(Entry::new(vec![issued]));
 
     for (not_after, is_due) in [(now, false), (expiry, true)] {
         leader.wait(2000);
@@ -297,7 +291,7 @@ fn the_limits_of_a_ca_count_only_its_own_orders() {
             .with(&changes.into())
             .unwrap();
         let put = leader.state.put_route_settings(settings);
-        leader.apply(crate::decision::entry_with_operations(vec![put]));
+        leader.apply(Entry::new(vec![put]));
 
         let order = crate::routes::certificates::wanted(
             &leader.state,
@@ -306,13 +300,13 @@ fn the_limits_of_a_ca_count_only_its_own_orders() {
             .clone();
         let mut count = 0;
         while let Ok(force) = order.force(&leader.state, leader.now) {
-            leader.apply(crate::decision::entry_with_operations(vec![force]));
+            leader.apply(Entry::new(vec![force]));
             leader.now = leader.now.after(std::time::Duration::from_secs(1));
             let start = order.start(
                 &leader.state,
                 (leader.now, WallTime::from_unix_millis(START)),
             );
-            leader.apply(crate::decision::entry_with_operations(vec![start.unwrap()]));
+            leader.apply(Entry::new(vec![start.unwrap()]));
             count += 1;
         }
         count
@@ -334,7 +328,7 @@ fn a_certificate_is_requested_after_its_attempt_is_committed_and_renewed_in_time
         &[("skep.route", "https://a.test,port=80,tls=internal")],
     );
     let settings = leader.state.put_route_settings(Default::default());
-    leader.apply(crate::decision::entry_with_operations(vec![settings]));
+    leader.apply(Entry::new(vec![settings]));
 
     leader.loses_entries = true;
     leader.wait(1000);
@@ -434,7 +428,7 @@ fn with_silent_daemon() -> Leader {
         task: leader.state.tasks().next().unwrap().id,
         status: TaskStatus::of(TaskState::Running, WallTime::default()),
     };
-    leader.apply(crate::decision::entry_with_change(running));
+    leader.apply(Entry::new(vec![running]));
 
     leader.unresponsive.insert(node, Unresponsive::Overdue);
     leader.reached.insert(node);
@@ -445,10 +439,7 @@ fn with_silent_daemon() -> Leader {
         message: String::new(),
         paced: false,
     };
-    leader.apply(crate::decision::entry_with_change(Change::Turned {
-        node,
-        status,
-    }));
+    leader.apply(Entry::new(vec![Change::Turned { node, status }]));
     leader
 }
 
@@ -490,9 +481,7 @@ fn a_task_is_replaced_if_one_peer_cannot_reach_it() {
     let mut leader = with_silent_daemon();
     let mut peer = (**leader.state.node(NodeId::new(2)).unwrap()).clone();
     peer.description.network.unreachable = vec![NodeId::new(1)];
-    leader.apply(crate::decision::entry_with_change(Change::PutNode(
-        Arc::new(peer),
-    )));
+    leader.apply(Entry::new(vec![Change::PutNode(Arc::new(peer))]));
     leader.settle();
     assert_eq!(places(&leader), [2]);
 

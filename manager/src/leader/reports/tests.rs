@@ -65,7 +65,7 @@ fn an_oversized_report_is_split_across_entries() {
     while !left.is_empty() {
         index += 1;
         assert!(index < 10, "it never ends");
-        let (LogEntry { entry, .. }, waiters) = gather(&state, &mut left);
+        let (entry, waiters) = gather(&state, &mut left);
         assert!(record::encode_entry(&entry).len() <= MAX_ENTRY_LEN);
         assert!(state.apply(index, &entry).dropped.is_empty());
         for teller in waiters {

@@ -27,8 +27,8 @@ fn reports(world: &World, edit: Edit) -> EncryptionReports {
 }
 
 fn advanced(world: &mut World, edit: Edit) -> EncryptionStage {
-    if let Some(operation) = advance(&world.state, &reports(world, edit)) {
-        world.operate(operation);
+    if let Some(change) = advance(&world.state, &reports(world, edit)) {
+        world.change(change);
     }
     world.state.encryption().stage
 }
@@ -70,9 +70,9 @@ fn a_node_that_is_down_is_awaited_only_while_its_containers_answer() {
     world.turn(3, NodeState::Down);
     let no_handshake = |report: &mut EncryptionReport| report.awaited = [THIRD].into();
 
-    world.operate(Operation::SetServing(THIRD, Some(world.facts.now)));
+    world.change(Change::SetServing(THIRD, Some(world.facts.now)));
     assert_eq!(advanced(&mut world, no_handshake), Receiving);
-    world.operate(Operation::SetServing(THIRD, None));
+    world.change(Change::SetServing(THIRD, None));
     assert_eq!(advanced(&mut world, no_handshake), Sending);
 }
 

@@ -16,7 +16,7 @@ use skep_proto::spec::{NetworkUse, STACK_LABEL, ServiceSpec};
 
 use super::Served;
 use crate::state::routes::bindings::{Binding, Bindings, BoundService, Scope};
-use crate::state::{Operation, RouteOperation, State};
+use crate::state::{Change, RouteOperation, State};
 
 /// So many names that a site no longer uses stay bound, for a rollback.
 const MAX_UNUSED: usize = 8;
@@ -394,7 +394,7 @@ fn rank(site: &ServiceSpec, spec: &ServiceSpec, name: &str) -> Option<Rank> {
 }
 
 /// The operations that store what the names of the served routes stand for.
-pub(crate) fn bind(state: &State, served: &Served) -> Vec<Operation> {
+pub(crate) fn bind(state: &State, served: &Served) -> Vec<Change> {
     let resolver = served.resolver(state);
     let mut sites: BTreeMap<ServiceId, BTreeMap<String, Binding>> = BTreeMap::new();
     for (site, route) in &served.routes {

@@ -8,7 +8,7 @@ use skep_proto::spec::ServiceSpec;
 
 use crate::builders;
 use crate::state::routes::Settings;
-use crate::state::{Change, Entry, LogEntry, Operation, State};
+use crate::state::{Change, Entry, State};
 
 pub(crate) fn state_with(specs: &[&ServiceSpec], settings: &[(&str, &str)]) -> State {
     let cluster = builders::cluster(KNOWN);
@@ -27,16 +27,16 @@ pub(crate) fn state_with(specs: &[&ServiceSpec], settings: &[(&str, &str)]) -> S
         changes,
         ..Entry::default()
     };
-    let entry = LogEntry::new(entry, vec![state.put_route_settings(settings)]);
-    assert!(state.apply_log_entry(1, &entry).is_fully_applied());
+    let entry = entry.with(vec![state.put_route_settings(settings)]);
+    assert!(state.apply(1, &entry).is_fully_applied());
     state
 }
 
-pub(crate) fn apply(state: &mut State, operation: Operation) {
-    let entry = LogEntry::new(Entry::default(), vec![operation]);
+pub(crate) fn apply(state: &mut State, operation: Change) {
+    let entry = Entry::new(vec![operation]);
     assert!(
         state
-            .apply_log_entry(state.applied().saturating_add(1), &entry)
+            .apply(state.applied().saturating_add(1), &entry)
             .is_fully_applied()
     );
 }

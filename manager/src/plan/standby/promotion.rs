@@ -9,7 +9,7 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::{active, owner, responds, unfit, users};
 use crate::plan::volumes::{self, Subject};
 use crate::plan::{fence, stateful, volume_move};
-use crate::state::{Entry, LogEntry, Standby, StandbyChange, State, VolumeOperation, slot_volumes};
+use crate::state::{Entry, Standby, StandbyChange, State, VolumeOperation, slot_volumes};
 
 /// Why a volume has no standby copy that can be promoted.
 #[derive(Debug, thiserror::Error)]
@@ -143,7 +143,7 @@ pub fn promotable<'a>(state: &'a State, name: &str) -> Result<&'a Standby, Refus
 }
 
 /// Returns the entry that promotes a copy.
-pub fn promotion(state: &State, standby: &Standby, now: ClusterTime) -> LogEntry {
+pub fn promotion(state: &State, standby: &Standby, now: ClusterTime) -> Entry {
     let aborted = Vec::from_iter(moves(state, standby).map(|record| record.id));
     let mut records = volume_move::all(state).to_vec();
     for record in records
@@ -160,12 +160,7 @@ pub fn promotion(state: &State, standby: &Standby, now: ClusterTime) -> LogEntry
 
     let is_source_away = state.is_away(standby.source);
     let operation = VolumeOperation::Standby(standby.id, StandbyChange::Promote { is_source_away });
-    let entry = Entry {
-        atomic: true,
-        changes: Vec::from_iter(change.flatten()),
-        ..Entry::default()
-    };
-    LogEntry::new(entry, vec![operation.into()])
+    Entry::atomic(Vec::from_iter(change.flatten())).with(vec![operation.into()])
 }
 
 /// Whether the leader is to promote a copy by itself: its service asks for that, waits for the source in vain, and is known

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use skep_proto::service::{Service, Update, UpdateState};
 
 use super::inherit;
-use crate::state::{Change, Operation, State, UpdateCondition};
+use crate::state::{Change, State, UpdateCondition};
 
-/// Returns the operation that has to go with a command's change.
-pub(crate) fn condition_after(state: &State, change: &Change) -> Option<Operation> {
+/// Returns the change of the condition that has to go with a command's change.
+pub(crate) fn condition_after(state: &State, change: &Change) -> Option<Change> {
     let new = match change {
         Change::PutService(service) => service.clone(),
         Change::Progressed {

@@ -11,7 +11,7 @@ use skep_proto::spec::{PortSpec, Protocol, PublishMode};
 use super::world::{World, spec};
 use super::{Case, DAY_MS, case, put_token};
 use crate::plan::firewall;
-use crate::state::{Change, Operation};
+use crate::state::Change;
 
 fn publish(world: &mut World, name: &str, port: u16) {
     let mut service = spec(name, "web");
@@ -72,9 +72,9 @@ pub(super) const CASES: &[Case] = &[
         "skep token readmit ci",
         |world| {
             put_token(world, 30 * DAY_MS, 30 * DAY_MS);
-            world.operate(Operation::SetSuspended(TokenId::new(1), true));
+            world.change(Change::SetSuspended(TokenId::new(1), true));
         },
-        |world| world.operate(Operation::SetSuspended(TokenId::new(1), false)),
+        |world| world.change(Change::SetSuspended(TokenId::new(1), false)),
     ),
 ];
 
@@ -98,7 +98,7 @@ fn an_upgrade_leaves_only_its_own_ports_open_until_a_user_closes_them() {
         ]
     );
 
-    world.operate(Operation::FilterAllPorts);
+    world.change(Change::FilterAllPorts);
     world.tick();
     assert_eq!(world.names(), ["port-blocked"]);
     assert_eq!(warnings(&world, "old").len(), 1);

@@ -38,7 +38,7 @@ fn accept_loss(world: &mut World) {
         service: "app.1".to_owned(),
         empty: false,
     };
-    world.operate(choose(&world.state, &choice).unwrap().into());
+    world.change(choose(&world.state, &choice).unwrap().into());
 }
 
 /// No deploy can warn of it, because the volume has no data yet.
@@ -99,7 +99,7 @@ fn refuse_router(world: &mut World) {
     let settings = crate::state::routes::Settings::default()
         .with(&texts)
         .unwrap();
-    world.operate(world.state.put_route_settings(settings));
+    world.change(world.state.put_route_settings(settings));
 
     let mut spec = labelled(spec("app", "works"), "traefik.enable", "true");
     for (key, value) in [

@@ -17,7 +17,7 @@ fn configure(world: &mut World, name: &str, text: &str) {
     ];
     let texts = texts.map(|(name, text)| (name.to_owned(), text.to_owned()));
     let settings = Settings::default().with(&texts.into()).unwrap();
-    world.operate(world.state.put_route_settings(settings));
+    world.change(world.state.put_route_settings(settings));
 }
 
 fn give_address(world: &mut World) {

@@ -18,7 +18,7 @@ pub(super) const CASES: &[Case] = &[
         "skep backup config --take-over",
         |world| {
             backups::set_up(world);
-            world.operate(world.state.stop_backups().unwrap());
+            world.change(world.state.stop_backups().unwrap());
         },
         backups::take_over,
     ),

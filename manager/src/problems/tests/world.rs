@@ -15,15 +15,15 @@ use skep_proto::task::{OUT_OF_MEMORY, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use crate::builders;
-use crate::decision::{Call, CallId, Output, entry_with_change, entry_with_operations};
+use crate::decision::{Call, CallId, Output};
 use crate::leader::decide::Decider;
 use crate::plan::Voters;
 use crate::plan::encryption::{self, EncryptionReports};
 use crate::plan::probes::ProbeReport;
 use crate::plan::{self, Author, Ids, Liveness};
 use crate::problems::{Facts, Tracker};
-use crate::record::{decode_log_entry, encode_log_entry};
-use crate::state::{Change, LogEntry, Operation, Problem, State, VolumeOperation};
+use crate::record::{decode_entry, encode_entry};
+use crate::state::{Change, Entry, Problem, State, VolumeOperation};
 
 pub(crate) const START_MS: u64 = 1_800_000_000_000;
 const TICK: Duration = Duration::from_millis(500);
@@ -99,7 +99,7 @@ impl World {
             rotation: None,
             volume_moves: Vec::new(),
         })));
-        world.operate(VolumeOperation::Enable(None).into());
+        world.change(VolumeOperation::Enable(None).into());
         for number in 1..=3 {
             let mut node = builders::node(NodeId::new(number));
             node.description.hostname = format!("node-{number}");
@@ -111,26 +111,23 @@ impl World {
         world
     }
 
-    pub(crate) fn apply(&mut self, mut entry: LogEntry) -> crate::state::Outcome {
-        (entry.entry.time, entry.entry.wall) = (self.facts.now, self.facts.wall);
-        if !entry.operations.is_empty() {
-            let bytes = encode_log_entry(&entry);
+    pub(crate) fn apply(&mut self, mut entry: Entry) -> crate::state::Outcome {
+        (entry.time, entry.wall) = (self.facts.now, self.facts.wall);
+        if entry.changes.iter().any(Change::applies_last) {
+            let bytes = encode_entry(&entry);
             self.largest_entry = self.largest_entry.max(bytes.len());
-            assert_eq!(decode_log_entry(&bytes).unwrap(), entry);
+            let mut sorted = entry.clone();
+            sorted.changes.sort_by_key(Change::applies_last);
+            assert_eq!(decode_entry(&bytes).unwrap(), sorted);
         }
-        self.state.apply_log_entry(self.state.applied() + 1, &entry)
+        self.state.apply(self.state.applied() + 1, &entry)
     }
 
     pub(crate) fn change(&mut self, change: Change) {
         let condition = plan::condition_after(&self.state, &change);
-        let mut entry = entry_with_change(change);
-        entry.operations.extend(condition);
+        let mut entry = Entry::new(vec![change]);
+        entry.changes.extend(condition);
         let outcome = self.apply(entry);
-        assert!(outcome.is_fully_applied(), "{outcome:?}");
-    }
-
-    pub(crate) fn operate(&mut self, operation: Operation) {
-        let outcome = self.apply(entry_with_operations(vec![operation]));
         assert!(outcome.is_fully_applied(), "{outcome:?}");
     }
 
@@ -182,7 +179,7 @@ impl World {
 
     pub(crate) fn set_encryption(&mut self, enabled: bool) {
         let operation = encryption::request(&self.state, enabled);
-        self.operate(operation.unwrap().unwrap());
+        self.change(operation.unwrap().unwrap());
     }
 
     /// Returns the reports with which all nodes confirm the current stage of encryption.
@@ -319,10 +316,7 @@ impl World {
             }
 
             if actions.commits_plan {
-                self.apply(LogEntry::new(
-                    actions.plan.into_entry(now, wall),
-                    actions.plan_operations,
-                ));
+                self.apply(actions.plan.into_entry(now, wall));
             }
             for mut proposal in actions.proposals {
                 let outcome = self.apply(proposal.entries.remove(0));

@@ -22,11 +22,11 @@ fn a_change_of_a_later_release_is_not_skipped() {
 #[test]
 fn another_version_or_kind_or_damage_is_refused() {
     let later = wire::Record {
-        version: 2,
+        version: 3,
         content: None,
     };
     let read = decode_entry(&later.encode_to_vec());
-    assert_eq!(read, Err(RecordError::Version(2)));
+    assert_eq!(read, Err(RecordError::Version(3)));
     let object = encode_object(&Object::Revision(NETWORK, 1));
     assert!(matches!(
         decode_entry(&object),

@@ -19,7 +19,7 @@ use super::DnsError;
 use super::lookup::{CONCURRENCY, Expectation, NameServer, Resolver, addresses_in, texts_in};
 use crate::plan::routes::dns::mark_name;
 use crate::state::routes::dns::{DnsSettings, ProviderKind};
-use crate::state::{Operation, RouteOperation, State};
+use crate::state::{Change, RouteOperation, State};
 use cloudflare::Cloudflare;
 use rfc2136::Rfc2136;
 use script::Script;
@@ -40,7 +40,7 @@ pub(crate) fn stored_credentials(state: &State) -> &[u8] {
     state.route_key(KEY).map_or(&[], |(_, text)| text.bytes())
 }
 
-pub(crate) fn put_credentials(state: &State, text: &[u8]) -> Operation {
+pub(crate) fn put_credentials(state: &State, text: &[u8]) -> Change {
     let version = state.route_key(KEY).map_or(0, |(version, _)| *version);
     RouteOperation::PutKey(KEY.to_owned(), version, Content::new(text.to_vec())).into()
 }

@@ -52,7 +52,7 @@ impl Site {
         let texts = settings
             .iter()
             .map(|(name, text)| ((*name).into(), (*text).into()));
-        world.operate(
+        world.change(
             world
                 .state
                 .put_route_settings(Settings::default().with(&texts.collect()).unwrap()),
@@ -126,7 +126,7 @@ impl Site {
             with_image_volumes: BTreeSet::new(),
         };
         let queued = requests::queue(&self.world.state, request, self.world.facts.now);
-        self.world.operate(queued.unwrap());
+        self.world.change(queued.unwrap());
     }
 
     fn may_reboot(&self) -> bool {
@@ -244,7 +244,7 @@ fn the_records_get_a_floating_address_only_once_it_has_moved() {
     let texts = FLOATING.map(|(name, text)| (name.to_owned(), text.to_owned()));
     let settings = Settings::clone(site.world.state.route_settings()).with(&texts.into());
     site.world
-        .operate(site.world.state.put_route_settings(settings.unwrap()));
+        .change(site.world.state.put_route_settings(settings.unwrap()));
     site.turn(2, NodeState::Down, 10);
     assert_eq!(site.records, [1, 3]);
     site.is_hook_stuck = false;
@@ -255,7 +255,7 @@ fn the_records_get_a_floating_address_only_once_it_has_moved() {
 #[test]
 fn a_restored_cluster_changes_nothing() {
     let mut site = Site::new(&[&RECORDS[..], &FLOATING].concat());
-    site.world.operate(site.world.state.pause_dns().unwrap());
+    site.world.change(site.world.state.pause_dns().unwrap());
     site.world.elect();
     (site.holder, site.records) = (None, Vec::new());
     site.turn(1, NodeState::Down, 120);

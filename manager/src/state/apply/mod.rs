@@ -21,22 +21,13 @@ use skep_proto::service::Service;
 use skep_proto::time::ClusterTime;
 
 use super::{
-    AppliedRequest, ApplyError, Change, Dropped, Entry, LogEntry, MAX_IMAGE_NAMES, Mark, Operation,
-    Outcome, REQUESTS_KEPT, State,
+    AppliedRequest, ApplyError, Change, Dropped, Entry, MAX_IMAGE_NAMES, Mark, Outcome,
+    REQUESTS_KEPT, State,
 };
 
 impl State {
     /// Applies the log entry at `index`. Replicas that apply the same log reach the same state.
     pub fn apply(&mut self, index: u64, entry: &Entry) -> Outcome {
-        self.apply_with(index, entry, &[])
-    }
-
-    /// Like [`State::apply`], for an entry with operations.
-    pub fn apply_log_entry(&mut self, index: u64, entry: &LogEntry) -> Outcome {
-        self.apply_with(index, &entry.entry, &entry.operations)
-    }
-
-    fn apply_with(&mut self, index: u64, entry: &Entry, operations: &[Operation]) -> Outcome {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(entry.time);
         self.forget_requests();
@@ -50,9 +41,8 @@ impl State {
         self.note_looked(entry.looked);
         // While a clone exists, each write copies a path through its table. A rejected change writes nothing, so a
         // single change needs no rollback copy.
-        let count = entry.changes.len().saturating_add(operations.len());
-        let before = (entry.atomic && count > 1).then(|| self.clone());
-        let dropped = self.apply_all(entry, operations);
+        let before = (entry.atomic && entry.changes.len() > 1).then(|| self.clone());
+        let dropped = self.apply_all(entry);
         if entry.atomic && !dropped.is_empty() {
             if let Some(before) = before {
                 *self = before;
@@ -76,24 +66,17 @@ impl State {
         }
     }
 
-    fn apply_all(&mut self, entry: &Entry, operations: &[Operation]) -> Vec<Dropped> {
+    fn apply_all(&mut self, entry: &Entry) -> Vec<Dropped> {
         let mut dropped = Vec::new();
-        for (position, change) in entry.changes.iter().enumerate() {
+        for (position, change) in entry.changes_in_order().enumerate() {
             let before = self.witness(change);
-            if let Err(reason) = self.apply_one(change) {
+            if let Err(reason) = self.apply_one(change, entry) {
                 if !entry.atomic {
                     self.mark_subject(change);
                 }
                 dropped.push(Dropped { position, reason });
             } else if let Some(before) = before {
                 self.record(before, entry);
-            }
-            self.record_volume_events(entry);
-        }
-        for (position, operation) in operations.iter().enumerate() {
-            if let Err(reason) = self.apply_operation(operation, entry) {
-                let position = position.saturating_add(entry.changes.len());
-                dropped.push(Dropped { position, reason });
             }
             self.record_volume_events(entry);
         }
@@ -109,7 +92,7 @@ impl State {
     ) -> Result<(), ApplyError> {
         self.meta.index = self.meta.index.max(index);
         self.meta.time = self.meta.time.max(time);
-        let done = self.apply_one(change);
+        let done = self.apply_one(change, &Entry::default());
         self.volumes.events.clear();
         if done.is_err() {
             self.mark_subject(change);
@@ -117,7 +100,8 @@ impl State {
         done
     }
 
-    fn apply_one(&mut self, change: &Change) -> Result<(), ApplyError> {
+    /// A rejected change writes nothing.
+    fn apply_one(&mut self, change: &Change, entry: &Entry) -> Result<(), ApplyError> {
         match change {
             Change::PutCluster(cluster) => self.put_cluster(cluster),
             Change::PutNode(node) => self.put_node(node),
@@ -159,6 +143,34 @@ impl State {
             Change::PutDrill(drill) => self.put_drill(drill),
             Change::PutImage(image) => self.put_image(image),
             Change::DeleteImage { name } => self.delete_image(name),
+            Change::Volume(operation) => self.apply_volume_operation(operation),
+            Change::PutJob(id, job) => self.put_job(*id, job, entry),
+            Change::AllowFailureLogs(token) => self.allow_failure_logs(*token),
+            Change::AddCapacityDrill(drill) => {
+                self.add_capacity_drill(drill.clone());
+                Ok(())
+            }
+            Change::SetSuspended(token, suspended) => self.set_suspended(*token, *suspended),
+            Change::FilterAllPorts => {
+                self.unfiltered_ports.clear();
+                Ok(())
+            }
+            Change::Route(operation) => self.apply_route_operation(operation, entry),
+            Change::SetServing(node, since) => self.set_serving(*node, *since),
+            Change::SetCondition(node, condition) => self.set_condition(*node, condition),
+            Change::SetTaskCondition(id, condition) => {
+                self.set_task_condition(*id, *condition);
+                Ok(())
+            }
+            Change::SetUpdateCondition(id, condition) => {
+                self.set_update_condition(*id, *condition);
+                Ok(())
+            }
+            Change::PutTurn(turn) => self.put_turn(turn, entry),
+            Change::Stack(change) => self.change_stacks(&change.0),
+            Change::SetEncryption(setting) => self.set_encryption(*setting),
+            Change::Webhook(change) => self.change_webhook(change),
+            Change::Backup(change) => self.change_backups(change),
         }
     }
 
@@ -261,16 +273,8 @@ impl State {
             | Change::Released { task } => of_task(task),
             Change::PutNetwork(network) => Some(Mark::Network(network.id)),
             Change::DeleteNetwork { network, .. } => Some(Mark::Network(*network)),
-            Change::PutImage(_)
-            | Change::DeleteImage { .. }
-            | Change::PutEndpoint(_)
-            | Change::DeleteEndpoint { .. }
-            | Change::PutToken(_)
-            | Change::DeleteToken { .. }
-            | Change::PutDrill(_)
-            | Change::PutFile { .. }
-            | Change::DeleteFile { .. }
-            | Change::DropContent { .. } => None,
+            // The planner does not look for marks of other objects.
+            _ => None,
         };
         if let Some(mark) = mark {
             self.mark(mark);

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use skep_proto::task::PAUSED;
 
 use super::*;
-use crate::decision::entry_with_change;
 use crate::plan;
 use crate::problems::tests::world::{World, spec};
-use crate::record::{decode_snapshot_object, encode_snapshot_object};
-use crate::state::Change;
+use crate::record::{decode_object, encode_object};
+use crate::state::Entry;
 
 fn with_web() -> World {
     let mut world = World::new();
@@ -19,15 +18,12 @@ fn with_web() -> World {
 }
 
 /// Commits a change, and returns the state that a snapshot then restores.
-fn commit(world: &mut World, change: Change, operation: Option<Operation>) -> State {
-    let mut entry = entry_with_change(change);
-    entry.operations.extend(operation);
+fn commit(world: &mut World, change: Change, record: Option<Change>) -> State {
+    let mut entry = Entry::new(vec![change]);
+    entry.changes.extend(record);
     world.apply(entry);
-    let stored = world
-        .state
-        .snapshot_objects()
-        .map(|object| encode_snapshot_object(&object));
-    State::from_snapshot(stored.map(|bytes| decode_snapshot_object(&bytes).unwrap()))
+    let stored = world.state.objects().map(|object| encode_object(&object));
+    State::from_objects(stored.map(|bytes| decode_object(&bytes).unwrap()))
 }
 
 #[test]
@@ -42,9 +38,9 @@ fn a_problem_follows_the_condition_of_a_task_and_not_its_message() {
             is_paused,
             ..Default::default()
         };
-        let operation = world.state.store_task_condition(task, &status, condition);
+        let record = world.state.store_task_condition(task, &status, condition);
 
-        let restored = commit(&mut world, Change::Observed { task, status }, operation);
+        let restored = commit(&mut world, Change::Observed { task, status }, record);
         assert_eq!(restored.task_conditions.get(&task), Some(&condition));
         world.run(30);
         assert_eq!(
@@ -72,8 +68,8 @@ fn a_reason_that_quotes_a_sentence_sets_no_condition() {
     );
 
     let change = Change::PutService(Arc::new(new));
-    let operation = plan::condition_after(&world.state, &change);
-    let restored = commit(&mut world, change, operation);
+    let record = plan::condition_after(&world.state, &change);
+    let restored = commit(&mut world, change, record);
     assert!(
         !restored
             .update_condition(&world.service("web"))
@@ -93,8 +89,8 @@ fn a_condition_is_dropped_with_its_change_and_ends_with_its_update() {
     };
 
     for (service, is_stored) in [(stale, false), (current.clone(), true)] {
-        let operation = world.state.store_update_condition(&current, condition);
-        let restored = commit(&mut world, Change::PutService(service), operation);
+        let record = world.state.store_update_condition(&current, condition);
+        let restored = commit(&mut world, Change::PutService(service), record);
         assert_eq!(restored.update_condition(&current).needs_request, is_stored);
     }
     world.set_image("web", "works-too");

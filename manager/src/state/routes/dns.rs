@@ -9,7 +9,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::route;
 use skep_proto::time::ClusterTime;
 
-use crate::state::{Operation, RouteOperation, State, Stop, Turn, TurnPhase};
+use crate::state::{Change, RouteOperation, State, Stop, Turn, TurnPhase};
 
 /// The lowest that Cloudflare accepts on most plans.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// The operation for a restored state, whose original may still serve the same names.
-    pub(crate) fn pause_dns(&self) -> Option<Operation> {
+    pub(crate) fn pause_dns(&self) -> Option<Change> {
         let settings = self.route_settings();
         if settings.dns.provider.is_none() && settings.dns.floating.is_empty() {
             return None;
@@ -218,7 +218,7 @@ impl State {
     }
 }
 
-impl From<Published> for Operation {
+impl From<Published> for Change {
     fn from(published: Published) -> Self {
         RouteOperation::PutPublished(Arc::new(published)).into()
     }

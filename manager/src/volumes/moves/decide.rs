@@ -5,10 +5,9 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::{MoveRequest, Step, abort, all, enter, expire, next, prepare, start};
 use crate::decision::{
     Call, CallError, CallId, Decisions, ErrorKind, MoveStep, Observations, Output,
-    entry_with_change,
 };
 use crate::plan::volumes;
-use crate::state::{Change, State, slot_volumes};
+use crate::state::{Change, Entry, State, slot_volumes};
 
 /// Failures of a transfer, other than refusals, after which its move is aborted.
 const MAX_FAILURES: u32 = 6;
@@ -34,12 +33,12 @@ pub(in crate::volumes) fn decide(
             Step::CleanUp => perform(MoveStep::CleanUp),
         };
         if let Some(change) = change {
-            decisions.propose("volume moves", entry_with_change(change));
+            decisions.propose("volume moves", Entry::new(vec![change]));
         }
     }
 
     if let Some(change) = finish_drain(state, observed) {
-        decisions.propose("volume moves", entry_with_change(change));
+        decisions.propose("volume moves", Entry::new(vec![change]));
     }
 }
 
@@ -100,7 +99,7 @@ fn perform(
             // The target's report of its new volumes ends `Install`, and the source's return ends `Discard`.
             _ => None,
         };
-        decisions.record(id, Vec::from_iter(change.map(entry_with_change)));
+        decisions.record(id, Vec::from_iter(change.map(Entry::from)));
         return None;
     }
 

@@ -225,7 +225,7 @@ fn a_reboot_waits_for_the_switch_and_fails_with_it() {
             timeout: Duration::from_secs(200),
             with_image_volumes: BTreeSet::new(),
         };
-        world.operate(requests::queue(&world.state, request, world.facts.now).unwrap());
+        world.change(requests::queue(&world.state, request, world.facts.now).unwrap());
         let phase = |world: &World| world.state.turn(NodeId::new(1)).unwrap().phase;
         world.run(5);
         assert_eq!(phase(&world), TurnPhase::Evacuating);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_manager::state::{Entry, LogEntry, Operation};
+use skep_manager::state::{Change, Entry};
 use skep_manager::testing::Choice;
 use skep_manager::testing::backups;
 use skep_proto::option::VOLUME_WRITERS;
@@ -13,8 +13,8 @@ use crate::world::TICK;
 use crate::world::manager::Payload;
 
 impl World {
-    /// Appends an operation to the leader's log.
-    fn operate(&mut self, operation: Operation) {
+    /// Appends a change to the leader's log.
+    fn operate(&mut self, change: Change) {
         let leader = self
             .managers
             .values()
@@ -26,7 +26,7 @@ impl World {
             wall,
             ..Entry::default()
         };
-        let payload = Payload::Entry(LogEntry::new(entry, vec![operation]).into());
+        let payload = Payload::Entry(entry.with(vec![change]).into());
         self.managers.get_mut(&number).unwrap().write(payload);
     }
 }

@@ -72,12 +72,12 @@ fn report_ports(world: &mut World, task: &Task, has_closed_ports: bool) {
 fn report(world: &mut World, task: &Task, condition: TaskCondition) {
     let mut status = task.status.clone();
     status.message = format!("{condition:?}");
-    let mut entry = entry_with_operations(Vec::from_iter(
+    let mut entry = Entry::new(Vec::from_iter(
         world
             .state
             .store_task_condition(task.id, &status, condition),
     ));
-    entry.entry.changes.push(Change::Observed {
+    entry.changes.push(Change::Observed {
         task: task.id,
         status,
     });

@@ -7,7 +7,7 @@ use skep_proto::service::Service;
 use super::*;
 use crate::plan::routes::served;
 use crate::problems::tests::world::{World, spec};
-use crate::record::{decode_snapshot_object, encode_snapshot_object};
+use crate::record::{decode_object, encode_object};
 use crate::state::Change;
 
 fn network(number: u8) -> Network {
@@ -79,11 +79,10 @@ fn login_after(steps: &str) -> Option<String> {
         }
         world.run(2);
 
-        let objects = world.state.snapshot_objects();
-        let objects =
-            objects.map(|object| decode_snapshot_object(&encode_snapshot_object(&object)).unwrap());
+        let objects = world.state.objects();
+        let objects = objects.map(|object| decode_object(&encode_object(&object)).unwrap());
         assert!(
-            State::from_snapshot(Vec::from_iter(objects)) == world.state,
+            State::from_objects(Vec::from_iter(objects)) == world.state,
             "{steps}"
         );
         assert_eq!(bind(&world.state, &served(&world.state)), [], "{steps}");

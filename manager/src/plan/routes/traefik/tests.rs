@@ -452,7 +452,7 @@ fn a_new_middleware_does_not_replace_the_protection_of_another_site() {
 #[test]
 fn labels_are_read_again_only_after_a_change_that_concerns_them() {
     let mut world = World::new();
-    world.operate(
+    world.change(
         world
             .state
             .put_route_settings(Settings::clone(state(&[]).route_settings())),

@@ -4,8 +4,8 @@ use skep_proto::ids::TokenId;
 use skep_proto::token::{StoredToken, Token, TokenRole, TokenSpec};
 
 use super::*;
-use crate::record::{decode_log_entry, encode_log_entry};
-use crate::state::{LogEntry, Operation};
+use crate::record::{decode_entry, encode_entry};
+use crate::state::{Change, Entry};
 
 const TOKEN: TokenId = TokenId::new(3);
 
@@ -39,11 +39,11 @@ fn with_token(has_right: bool) -> State {
         changes,
         ..Entry::default()
     };
-    let right = has_right.then_some(Operation::AllowFailureLogs(TOKEN));
-    let stored = encode_log_entry(&LogEntry::new(entry, Vec::from_iter(right)));
+    let right = has_right.then_some(Change::AllowFailureLogs(TOKEN));
+    let stored = encode_entry(&entry.with(Vec::from_iter(right)));
 
     let mut state = state();
-    let outcome = state.apply_log_entry(2, &decode_log_entry(&stored).unwrap());
+    let outcome = state.apply(2, &decode_entry(&stored).unwrap());
     assert!(outcome.is_fully_applied(), "{outcome:?}");
     state.reloaded()
 }
