@@ -5,7 +5,7 @@ use skep_proto::level::Feature;
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 
-use super::Control;
+use super::{Control, require};
 use crate::plan::firewall;
 use crate::state::{Answer, Change};
 
@@ -18,9 +18,8 @@ impl Control {
     /// It may be repeated, so it leaves the ID of its request to the other settings.
     pub(super) async fn filter_all_ports(&self) -> Result<(), Status> {
         let state = self.read().await?;
-        Feature::HostFirewall
-            .check(self.cluster(&state)?.feature_level)
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.cluster(&state)?;
+        require(&state, Feature::HostFirewall)?;
 
         let request = RequestId::new(rand::random());
         let changes = vec![Change::FilterAllPorts];

@@ -52,6 +52,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::wire;
 use tokio::sync::Mutex;
 use tonic::server::NamedService;
@@ -335,6 +336,15 @@ impl Control {
             .cloned()
             .ok_or_else(|| Status::unavailable("the cluster is still being initialized; try again"))
     }
+}
+
+/// Refuses a request that needs `feature` while a manager runs the previous release.
+fn require(state: &State, feature: Feature) -> Result<(), Status> {
+    if state.has(feature) {
+        return Ok(());
+    }
+    let error = UpgradeNeeded(feature);
+    Err(Status::failed_precondition(error.to_string()))
 }
 
 /// Retries a command that conflicted with another change. The user gave no version, and the planner may modify services

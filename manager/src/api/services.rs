@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use skep_proto::ids::{RequestId, ServiceId};
-use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::level::Feature;
 use skep_proto::login::Logins;
 use skep_proto::spec::{FailureAction, PortSpec, Protocol, STACK_LABEL, ServiceSpec};
 use skep_proto::wire::{self, WireId};
@@ -11,7 +11,7 @@ use skep_proto::{option, validate};
 use tonic::Status;
 
 use super::images::ImageOptions;
-use super::{Control, files};
+use super::{Control, files, require};
 use crate::access::Access;
 use crate::plan::cluster_ports;
 use crate::plan::{Author, new_service, templated};
@@ -130,12 +130,8 @@ fn check_standby(
 ) -> Result<(), Status> {
     for option in [option::STANDBY, option::STANDBY_FAILOVER] {
         let before = old.filter(|old| old.labels.contains_key(option.label));
-        if before.is_none()
-            && spec.labels.contains_key(option.label)
-            && !state.has(Feature::Standby)
-        {
-            let text = UpgradeNeeded(Feature::Standby).to_string();
-            return Err(Status::failed_precondition(text));
+        if before.is_none() && spec.labels.contains_key(option.label) {
+            require(state, Feature::Standby)?;
         }
         if before.is_some_and(|old| option.check_in(old).is_ok()) {
             option.check_in(spec).map_err(|why| refused(&option, why))?;
@@ -152,10 +148,8 @@ pub(super) fn validate_spec(
 ) -> Result<(), Status> {
     validate::changed_service(spec, old)
         .map_err(|error| Status::invalid_argument(format!("service {:?}: {error}", spec.name)))?;
-    if spec.task.container.hooks().next().is_some() && !state.has(Feature::Hooks) {
-        return Err(Status::failed_precondition(
-            UpgradeNeeded(Feature::Hooks).to_string(),
-        ));
+    if spec.task.container.hooks().next().is_some() {
+        require(state, Feature::Hooks)?;
     }
     limits::specs_in_use(state, spec)?;
     files::check_variables(state, spec, old)?;

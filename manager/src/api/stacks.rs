@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{built_name, familiar};
-use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::level::Feature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
 use skep_proto::task::Slot;
 use skep_proto::validate;
@@ -13,7 +13,7 @@ use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::rpc::request_id;
-use super::{Control, retry_on_conflict};
+use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::actor;
 use crate::plan::version;
@@ -46,7 +46,7 @@ impl Stacks for Control {
             if !Feature::Releases.is_at(message.client_level) {
                 return Err(outdated_client());
             }
-            check_level(&state)?;
+            require(&state, Feature::Releases)?;
         }
         let response = Response::new(wire::BeginReleaseResponse {
             release: id.to_bytes(),
@@ -190,15 +190,6 @@ pub(super) fn outdated_client() -> Status {
     Status::failed_precondition(
         "this skep is older than the cluster's leader; upgrade it to 0.5.0 or later, and run the command again",
     )
-}
-
-pub(super) fn check_level(state: &State) -> Result<(), Status> {
-    if state.has(Feature::Releases) {
-        return Ok(());
-    }
-    Err(Status::failed_precondition(
-        UpgradeNeeded(Feature::Releases).to_string(),
-    ))
 }
 
 fn find<'a>(

@@ -6,14 +6,15 @@ mod request;
 mod specs;
 
 use skep_proto::ids::RequestId;
+use skep_proto::level::Feature;
 use skep_proto::wire;
 use tonic::{Code, Status, Streaming};
 
 use self::draft::{Draft, Refusal};
 use self::request::Submission;
 use super::rpc::request_id;
-use super::stacks::{check_level, outdated_client};
-use super::{Control, retry_on_conflict};
+use super::stacks::outdated_client;
+use super::{Control, require, retry_on_conflict};
 use crate::plan::MAX_ENTRY_BYTES;
 use crate::record::encode_entry;
 use crate::stacks::requests;
@@ -77,7 +78,7 @@ impl Control {
             return Err(outdated_client());
         };
         let state = self.read_stack(&submission.stack).await?;
-        check_level(&state)?;
+        require(&state, Feature::Releases)?;
         Ok((submission, state))
     }
 

@@ -5,7 +5,7 @@ pub(crate) mod list;
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::level::Feature;
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_users_server::VolumeUsers;
@@ -14,7 +14,7 @@ use skep_proto::{channel, validate};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::{Control, retry_on_conflict};
+use super::{Control, require, retry_on_conflict};
 use crate::plan::level;
 use crate::plan::{standby, volumes};
 use crate::raft_store::wall_time;
@@ -151,10 +151,7 @@ impl Control {
         let id = request_id(&message.request)?;
         let name = &message.name;
         check_name(name)?;
-        if !state.has(Feature::Standby) {
-            let text = UpgradeNeeded(Feature::Standby).to_string();
-            return Err(Status::failed_precondition(text));
-        }
+        require(&state, Feature::Standby)?;
 
         let now = self.store.now();
         let response = |node: NodeId, copy: Option<&Standby>| {

@@ -7,6 +7,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::{Control, POLL_INTERVAL, Settings};
+use crate::api::require;
 use crate::plan::routes::dns::{CallResult, lack_of_addresses};
 use crate::routes::dns::provider::{Provider, put_credentials, stored_credentials};
 use crate::routes::served;
@@ -27,9 +28,8 @@ pub(super) async fn verify(
 ) -> Result<(), Status> {
     let old = &state.route_settings().dns;
     let new = &new.dns;
-    if *new != DnsSettings::default() && !state.has(Feature::Dns) {
-        let error = skep_proto::level::UpgradeNeeded(Feature::Dns);
-        return Err(Status::failed_precondition(error.to_string()));
+    if *new != DnsSettings::default() {
+        require(state, Feature::Dns)?;
     }
     if new.provider.is_none() {
         let error = || Status::invalid_argument("--dns-credentials needs --dns-provider");
