@@ -5,6 +5,7 @@
 
 mod apparmor;
 mod cgroups;
+mod connectivity;
 mod finding;
 mod firewall;
 pub mod fix;

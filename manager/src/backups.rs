@@ -16,6 +16,7 @@ pub(crate) mod sources;
 pub(crate) mod switch;
 #[cfg(test)]
 pub(crate) mod tests;
+mod version;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -7,8 +7,8 @@ pub(super) use skep_netd::firewall::{
 };
 use skep_netd::firewall::{FIX_COMMAND, blocked_forwarding};
 
+use super::connectivity::Connectivity;
 use super::finding::Finding;
-use super::ipv6::Connectivity;
 use crate::address;
 
 const CHECK: &str = "forwarding";

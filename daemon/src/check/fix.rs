@@ -9,8 +9,8 @@ use std::{fmt, fs};
 use anyhow::{Context, ensure};
 use skep_netd::firewall::{Program, blocked_forwarding, programs};
 
+use super::connectivity::Connectivity;
 use super::firewall::{self, Rules};
-use super::ipv6::Connectivity;
 use super::ufw;
 
 const UNREADABLE: &str = "cannot read the nftables rules; run this as root";

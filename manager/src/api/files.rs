@@ -22,7 +22,7 @@ use tonic::{Code, Status};
 
 pub(super) use self::changes::users;
 pub(super) use self::variables::check_variables;
-use super::rollout::RunMode;
+use super::run_mode::RunMode;
 use super::{Control, routes};
 use crate::access::Access;
 use crate::plan::{Author, revised};

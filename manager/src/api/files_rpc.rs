@@ -8,7 +8,7 @@ use tonic::Status;
 
 use super::Control;
 use super::files::{RotateOptions, users};
-use super::rollout::RunMode;
+use super::run_mode::RunMode;
 use crate::access::Access;
 use crate::rpc::errors;
 use crate::state::{State, uses};

@@ -32,6 +32,7 @@ mod rollout;
 mod root;
 mod routes;
 mod rpc;
+mod run_mode;
 mod runs;
 mod scheduling;
 mod service_list;

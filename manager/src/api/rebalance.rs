@@ -5,7 +5,7 @@ use skep_proto::service::TaskMove;
 use skep_proto::wire::{self, WireId};
 use tonic::Status;
 
-use super::rollout::RunMode;
+use super::run_mode::RunMode;
 use super::{Control, retry_on_conflict};
 use crate::plan::rebalance::{self, NoMove, RebalanceScope};
 use crate::rpc::resolve;

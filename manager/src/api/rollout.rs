@@ -15,6 +15,7 @@ use tonic::{Code, Status};
 
 use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
+use super::run_mode::RunMode;
 use super::services::{answered, fit_to_level, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
 use crate::access::Access;
@@ -36,15 +37,6 @@ pub(super) struct ChangeRequest {
     pub(super) run: RunMode,
     /// Create a revision even if the spec is unchanged, as Swarm does.
     pub(super) always_revises: bool,
-}
-
-/// Whether a command is applied or is a dry run.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum RunMode {
-    /// Apply the change.
-    Change,
-    /// Dry run: report what would change.
-    Try,
 }
 
 /// An action on the update of a service.

@@ -14,7 +14,8 @@ use skep_proto::wire::{self, WireError, WireId};
 use tonic::{Request, Response, Status};
 
 use super::images::image_options;
-use super::rollout::{ChangeRequest, RolloutOptions, RunMode, UpdateAction};
+use super::rollout::{ChangeRequest, RolloutOptions, UpdateAction};
+use super::run_mode::RunMode;
 use super::settings::Settings;
 use super::{Control, events, retry_on_conflict, show, tasks, watch};
 use crate::access::Access;

@@ -102,7 +102,7 @@ pub(super) fn check(state: &State, restore: &Restore, service: &Service) -> Resu
         if user.service.spec.mode.is_job() {
             return refusal(user.service, "reads");
         }
-        super::switch::check_updated(state, user.service, &[user.task.slot])?;
+        super::version::check_updated(state, user.service, &[user.task.slot])?;
     }
     Ok(())
 }

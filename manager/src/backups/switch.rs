@@ -8,11 +8,12 @@ use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 
 use super::Refusal;
 use super::catalog::Snapshot;
+use super::version::check_updated;
 use super::{binds, mapping, sources, unavailable};
 use crate::plan::volumes::{Subject, described};
 use crate::plan::{filter, standby, volume_move};
@@ -360,28 +361,6 @@ fn check_drill(service: &Service, restore: &Restore, node: &Node) -> Result<(), 
         return Err(super::drill::NO_CHECK.to_owned());
     }
     check_takes_tasks(node)
-}
-
-/// Fails if a slot still runs a former version. Its next task may have the new one, which is not known to start.
-pub(super) fn check_updated(
-    state: &State,
-    service: &Service,
-    slots: &[Slot],
-) -> Result<(), String> {
-    let mut tasks = slots
-        .iter()
-        .flat_map(|slot| state.tasks_in(service.id, *slot));
-    let runs_former = tasks.any(|task| {
-        let is_up = task.node.is_some_and(|node| !state.is_down(node));
-        is_up && task.status.state == TaskState::Running && task.template != service.template
-    });
-    if service.unfinished().is_none() || !runs_former {
-        return Ok(());
-    }
-    Err(format!(
-        "an update of {0} has not finished; wait for it, or undo it with: skep service rollback {0}",
-        service.spec.name
-    ))
 }
 
 /// Fails if the service has changed since the restore was planned, so that its tasks would not see the restored data.

@@ -12,8 +12,8 @@ use super::Dispatch;
 use super::describe::{
     Described, keep_network_health, keep_part, keep_task_data, keep_vanished, keep_volumes,
 };
+use super::message::ToWorker;
 use super::pacer::Pacer;
-use super::session::ToWorker;
 use crate::leader::Session;
 use crate::leader::reports::TaskConditions;
 

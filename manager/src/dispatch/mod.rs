@@ -11,6 +11,7 @@ mod describe;
 mod drills;
 mod holders;
 mod images;
+mod message;
 mod needed_images;
 mod pacer;
 pub(crate) mod relay;

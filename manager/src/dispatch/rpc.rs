@@ -19,8 +19,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::describe::Described;
 use super::holders::{Holder, HolderState, holders};
 use super::images::name_image;
+use super::message::{FromWorker, Managers, ToWorker};
 use super::needed_images::NeededImages;
-use super::session::{self, FromWorker, ToWorker};
+use super::session;
 use super::{Dispatch, describe};
 use crate::images::placement::{Placement, cluster_only};
 use crate::leader::StartReport;
@@ -427,7 +428,7 @@ fn welcome(state: &State, session: u64, shutdown_accepted: bool) -> wire::Manage
     }
 }
 
-fn managers(managers: &session::Managers) -> wire::Managers {
+fn managers(managers: &Managers) -> wire::Managers {
     let addresses = managers.addresses.iter().copied();
     wire::Managers {
         addresses: addresses.map(Into::into).collect(),

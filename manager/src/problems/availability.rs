@@ -7,8 +7,7 @@ use skep_proto::task::{CLOSED_PORTS, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::kind;
-use super::report::{Report, Subject};
-use super::services::task_name;
+use super::report::{Report, Subject, task_name};
 use super::slots::{PLAN_GRACE, SlotTasks, lacks_paths};
 use crate::plan::stop::Conditions;
 use crate::plan::{attempt, why};

@@ -10,8 +10,7 @@ use skep_proto::service::Service;
 use skep_proto::task::Task;
 
 use super::kind;
-use super::report::{Report, Subject, node_reference, time_between};
-use super::services::task_name;
+use super::report::{Report, Subject, node_reference, task_name, time_between};
 use super::slots::SlotTasks;
 use crate::state::{State, VolumeUser, slot_volumes};
 

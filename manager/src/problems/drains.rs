@@ -6,8 +6,7 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use super::kind;
-use super::report::{Report, Subject};
-use super::services::task_name;
+use super::report::{Report, Subject, task_name};
 use super::slots::LOOP_EXITS;
 use crate::plan::attempt;
 use crate::state::listening::PortState;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::service::Service;
+use skep_proto::task::Task;
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::kind::Kind;
@@ -221,4 +222,8 @@ pub(super) fn node_reference(state: &State, node: &Node) -> String {
     } else {
         node.id.to_string()
     }
+}
+
+pub(super) fn task_name(service: &Service, task: &Task) -> String {
+    format!("{}.{}", service.spec.name, task.slot)
 }

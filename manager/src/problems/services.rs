@@ -10,7 +10,7 @@ use skep_proto::spec::RestartCondition;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::report::{Report, Subject};
+use super::report::{Report, Subject, task_name};
 use super::routes::RouteIndex;
 use super::slots::{self, START_GRACE, SlotTasks};
 use super::{availability, jobs, kind};
@@ -168,10 +168,6 @@ fn has_exited(state: &State, service: &Service, slots: &[SlotTasks<'_>]) -> bool
 
 fn earliest<'a>(witnesses: &[Witness<'a>]) -> Option<Witness<'a>> {
     witnesses.iter().copied().min_by_key(|(_, since)| *since)
-}
-
-pub(super) fn task_name(service: &Service, task: &Task) -> String {
-    format!("{}.{}", service.spec.name, task.slot)
 }
 
 fn out_of_memory(report: &mut Report<'_>, service: &Service, witness: Witness<'_>, is_down: bool) {

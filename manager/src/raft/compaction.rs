@@ -6,7 +6,6 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use tokio::sync::watch;
 
-use super::Config;
 use super::log::{LogStore, NoSpace, Retention};
 use super::machine::{Machine, Published, Replicated};
 use super::sending::{SnapshotSchedule, SnapshotTransfers};
@@ -26,19 +25,17 @@ pub(crate) struct Compactor<S> {
 
 impl<S: Replicated> Compactor<S> {
     pub(crate) fn new(
-        config: &Config,
+        interval: u64,
+        kept: Retention,
         sending: SnapshotTransfers,
         published: watch::Receiver<Published<S>>,
     ) -> Self {
         Self {
             published,
-            interval: config.snapshot_each,
-            due: SnapshotSchedule::new(config.snapshot_each),
+            interval,
+            due: SnapshotSchedule::new(interval),
             sending,
-            kept: Retention {
-                entries: config.kept_entries,
-                bytes: config.kept_bytes,
-            },
+            kept,
             cut: 0,
         }
     }

@@ -12,6 +12,7 @@ mod compaction;
 mod disk;
 mod election_timeout;
 mod grpc;
+mod id_file;
 mod inbound;
 mod key_rotation;
 mod latency;

@@ -12,12 +12,12 @@ use skep_proto::unlock::Autolock;
 use tokio::sync::watch;
 
 use super::compaction::Compactor;
-use super::disk::{Disk, RealDisk, replace};
+use super::disk::{Disk, RealDisk};
 use super::election_timeout::{ElectionTimeout, RESPONSE_TIMEOUT};
-use super::log::{self, LogError, LogStore, SEGMENT_LEN};
+use super::id_file::{ID_FILE, create_id, read_id};
+use super::log::{self, LogError, LogStore, Retention, SEGMENT_LEN};
 use super::machine::{Machine, Published, Replicated, blocking};
 use super::network::Factory;
-use super::seal::random;
 use super::sending::SnapshotTransfers;
 use super::snapshot::{CURRENT, SnapshotStore};
 use super::timers::{self, Timers};
@@ -25,7 +25,6 @@ use super::transport::Transport;
 use super::vault::{Vault, VaultError};
 use super::{Consensus, Leadership, Parts, Threads, key_rotation, monitor};
 
-const ID_FILE: &str = "id";
 /// Size limit for the retained entries, because an entry may have 1 MiB and every manager holds them in memory. It
 /// covers a manager that is away for 5 s at a write rate of 6 MiB per second.
 const KEPT_BYTES: usize = 32 << 20;
@@ -68,6 +67,13 @@ impl Config {
             kept_entries: KEPT_ENTRIES,
             kept_bytes: KEPT_BYTES,
             snapshot_bound: SNAPSHOT_TIMEOUT,
+        }
+    }
+
+    fn retention(&self) -> Retention {
+        Retention {
+            entries: self.kept_entries,
+            bytes: self.kept_bytes,
         }
     }
 
@@ -249,7 +255,12 @@ impl<S: Replicated> Consensus<S> {
             vault,
             sending.clone(),
         ));
-        let trim = Compactor::new(config, sending, parts.published.clone());
+        let trim = Compactor::new(
+            config.snapshot_each,
+            config.retention(),
+            sending,
+            parts.published.clone(),
+        );
         spawner.spawn(monitor::supervise(id, raft, log, timers, trim, fatal));
         Ok(Self(Arc::new(parts)))
     }
@@ -303,33 +314,4 @@ pub fn has_log(directory: &Path) -> io::Result<bool> {
     }
     let disk = RealDisk::open(directory)?;
     Ok(read_id(&*disk)?.is_some() && !log::is_fresh(&*disk)?)
-}
-
-pub(super) fn read_id(disk: &dyn Disk) -> io::Result<Option<u64>> {
-    if !disk.names()?.iter().any(|name| name == ID_FILE) {
-        return Ok(None);
-    }
-    let file = disk.open(ID_FILE)?;
-    let mut text = vec![0; usize::try_from(file.len()?.min(64)).unwrap_or(64)];
-    file.read_at(0, &mut text)?;
-    let text = String::from_utf8_lossy(&text);
-    // A truncated id would still be a number, and name another manager.
-    let digits = Some(text.trim()).filter(|digits| digits.len() == 16);
-    let id = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    let id = id.ok_or_else(|| {
-        let why = format!(
-            "manager/{ID_FILE} is damaged: restore it; it holds the raft id as 16 hex digits"
-        );
-        io::Error::new(io::ErrorKind::InvalidData, why)
-    })?;
-    Ok(Some(id))
-}
-
-/// Saves a new Raft id: the given one, or a random one. It is never 0, which is not a valid id.
-pub(super) fn create_id(disk: &dyn Disk, given: Option<u64>) -> io::Result<u64> {
-    let mut bytes = [0; 8];
-    random(&mut bytes)?;
-    let id = given.unwrap_or(u64::from_le_bytes(bytes)).max(1);
-    replace(disk, ID_FILE, format!("{id:016x}\n").as_bytes())?;
-    Ok(id)
 }

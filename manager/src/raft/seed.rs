@@ -9,9 +9,10 @@ use openraft::storage::RaftLogStorage;
 use openraft::{EntryPayload, RaftLogReader};
 
 use super::disk::{Disk, RealDisk};
+use super::id_file::{create_id, read_id};
 use super::log::LogStore;
 use super::machine::{Published, Replicated, blocking};
-use super::open::{create_id, open_stores, read_id};
+use super::open::open_stores;
 use super::seal::Keys;
 use super::snapshot::SnapshotStore;
 use super::types::{LogId, Membership, Peer, SnapshotMeta, StoredMembership};

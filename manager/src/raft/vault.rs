@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 use super::disk::{Disk, RealDisk, replace};
+use super::id_file::read_id;
 use super::log;
-use super::open::read_id;
 use super::seal::{CIPHER_AES_256_GCM, Key, Keys, SaltBytes, Sealer, random};
 
 const KEY_FILE: &str = "key";

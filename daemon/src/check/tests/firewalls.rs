@@ -262,7 +262,7 @@ fn other_firewalls_are_recognised() {
 
 #[test]
 fn an_ipv6_chain_is_judged_apart_from_the_ipv4_ones() {
-    use ipv6::Connectivity::{DualStack, Ipv6Only, NoIpv6};
+    use connectivity::Connectivity::{DualStack, Ipv6Only, NoIpv6};
     let table = Table {
         family: Family::Ip6,
         name: "filter",

@@ -13,7 +13,7 @@ use super::{
     readable, renewed, revision, rolled,
 };
 use crate::access::Access;
-use crate::api::rollout::RunMode;
+use crate::api::run_mode::RunMode;
 use crate::api::{Control, routes};
 use crate::raft_store::wall_time;
 use crate::rpc::errors;

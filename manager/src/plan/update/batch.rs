@@ -8,19 +8,13 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
+use super::prepare::Chosen;
 use super::{SlotTasks, fallback, parallelism, prepare, previous_template};
 use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::stop::{Purpose, Refusal};
 use crate::state::State;
 use crate::state::sentences::WAITING_FOR_IMAGE;
-
-/// A slot that gets its new task now.
-pub(super) struct Chosen<'a> {
-    pub(super) tasks: &'a SlotTasks,
-    /// The old task must run until the new one has a node.
-    pub(super) needs_place: bool,
-}
 
 /// What an update does next.
 #[derive(Default)]

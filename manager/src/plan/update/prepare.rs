@@ -14,11 +14,17 @@ use skep_proto::spec::{
 };
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::batch::Chosen;
-use super::failure;
+use super::{SlotTasks, failure};
 use crate::plan::draft::Draft;
 use crate::plan::{PullProgress, SessionState, filter, volumes};
 use crate::state::Change;
+
+/// A slot that gets its new task now.
+pub(super) struct Chosen<'a> {
+    pub(super) tasks: &'a SlotTasks,
+    /// The old task must run until the new one has a node.
+    pub(super) needs_place: bool,
+}
 
 /// Returns those of the `chosen` slots whose old task goes on running for now.
 pub(super) fn keep_old_tasks(
