@@ -36,6 +36,7 @@ pub(crate) mod session;
 pub(crate) mod shutdown;
 pub mod step;
 pub(crate) mod task;
+mod templates;
 pub(crate) mod witnesses;
 pub(crate) mod writers;
 

@@ -59,9 +59,8 @@ pub(crate) use debug::DebugContainer;
 pub(crate) use entry::{Entry, Phase, Status};
 pub(crate) use events::now_ns;
 pub(crate) use handle::{Access, AttachTarget, Handle};
-pub(crate) use registry::Found;
 use registry::Registry;
-pub(crate) use tasks::TaskSources;
+pub(crate) use registry::{Found, TaskSources};
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";

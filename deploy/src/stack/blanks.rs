@@ -5,26 +5,8 @@ use std::fmt;
 
 use skep_proto::spec::{Mount, MountSource, ServiceSpec};
 
-use super::desired::{DesiredFile, DesiredService, DesiredStack};
-use super::location::{ComposeError, SourceLocation};
-
-/// A value in which an unset variable has become an empty string.
-#[derive(Clone, PartialEq, Eq)]
-pub(in crate::stack) struct Blank {
-    pub at: SourceLocation,
-    pub variable: String,
-    /// The last key above the value.
-    pub key: String,
-    /// What is left of it.
-    pub text: String,
-}
-
-impl fmt::Debug for Blank {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The text may hold other variables.
-        write!(f, "{}: {}", self.at, self.variable)
-    }
-}
+use super::desired::{Blank, DesiredFile, DesiredService, DesiredStack};
+use super::location::ComposeError;
 
 /// Where a spec holds a value.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,14 +1,32 @@
 //! The desired state of a stack: specs that refer to networks, secrets and configs by name rather than id. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use skep_proto::network::NetworkSpec;
 use skep_proto::route::Route;
 pub use skep_proto::spec::STACK_LABEL as NAMESPACE;
 use skep_proto::spec::{FileUse, ServiceSpec};
 
-use super::blanks::Blank;
 use super::location::SourceLocation;
+
+/// A value in which an unset variable has become an empty string.
+#[derive(Clone, PartialEq, Eq)]
+pub(in crate::stack) struct Blank {
+    pub at: SourceLocation,
+    pub variable: String,
+    /// The last key above the value.
+    pub key: String,
+    /// What is left of it.
+    pub text: String,
+}
+
+impl fmt::Debug for Blank {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The text may hold other variables.
+        write!(f, "{}: {}", self.at, self.variable)
+    }
+}
 
 /// The desired state of a stack.
 #[derive(Clone, PartialEq, Eq, Debug)]

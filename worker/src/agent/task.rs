@@ -39,7 +39,6 @@ mod panic;
 pub(super) mod ports;
 mod prepare;
 pub(crate) mod request;
-pub(super) mod templates;
 
 pub use exec::TaskRuntime;
 

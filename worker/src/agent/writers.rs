@@ -14,7 +14,7 @@ use skep_proto::option::VolumeWriters;
 use skep_proto::spec::{MountSource, STACK_LABEL};
 use skep_proto::task::{Slot, TaskState};
 
-use super::task::templates::expand_templates;
+use super::templates::expand_templates;
 
 /// What a task writes to, and what outlives it.
 #[derive(Clone, PartialEq, Eq, Debug)]

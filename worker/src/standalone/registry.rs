@@ -4,11 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use skep_proto::assignment::Assignment;
 use skep_proto::container_id;
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_runtime::runtime::Container;
+use tokio::sync::watch;
 
-use super::{Entry, Error, TaskSources};
+use super::{Entry, Error};
+use crate::cluster::report::Outbox;
 use crate::containers::request::NAME;
 use crate::containers::table::{Containers, NotFound};
 
@@ -23,6 +26,14 @@ pub(super) struct Registry {
     pub(super) task_sources: Mutex<Option<TaskSources>>,
     /// What users have changed of those containers, by [`TaskId::to_standalone`].
     pub(super) overrides: Mutex<BTreeMap<TaskId, Arc<Entry>>>,
+}
+
+/// What the node knows of its tasks besides their containers.
+#[derive(Clone)]
+pub(crate) struct TaskSources {
+    pub(crate) node: NodeId,
+    pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
+    pub(crate) outbox: Arc<Outbox>,
 }
 
 /// What is stored of a container, for reading. Operations go through a [`super::Handle`].

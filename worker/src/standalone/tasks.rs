@@ -11,27 +11,18 @@ use std::sync::Arc;
 use skep_image::{ImageConfig, StoredImage};
 use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::expand::TemplateContext;
-use skep_proto::ids::{NodeId, TaskId};
+use skep_proto::ids::TaskId;
 use skep_proto::spec::{RestartCondition, TaskSpec};
 use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireId};
 use skep_runtime::runtime::{Container, State};
-use tokio::sync::watch;
 
 use super::control::{KILL, end};
 use super::events::record_event;
 use super::files::{Change, compare};
+use super::registry::TaskSources;
 use super::{Error, Found, Standalone, StopOptions, commit, off_runtime, settings, warn};
-use crate::cluster::report::Outbox;
 use crate::containers::table::Containers;
-
-/// What the node knows of its tasks besides their containers.
-#[derive(Clone)]
-pub(crate) struct TaskSources {
-    pub(crate) node: NodeId,
-    pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
-    pub(crate) outbox: Arc<Outbox>,
-}
 
 /// The container of a task.
 pub(crate) struct TaskContainer {

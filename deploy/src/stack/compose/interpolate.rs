@@ -10,7 +10,7 @@ use skep_proto::limits::VARIABLE_DEPTH;
 use super::budget::Budget;
 use super::tree::yaml_integer;
 use super::tree::{Node, Value};
-use crate::stack::blanks::Blank;
+use crate::stack::desired::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Returns the value of a variable.

@@ -22,7 +22,7 @@ use super::tags::Tags;
 use super::tree::{Entry, Node, Value};
 use super::variables::EnvFile;
 use super::{keys, merge, parse, project, uninterpolated};
-use crate::stack::blanks::Blank;
+use crate::stack::desired::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// A project, normalized to long forms.

@@ -9,7 +9,7 @@ use super::budget::Budget;
 use super::input::{ProjectEnv, decode, unreadable};
 use super::tree::{Entry, Map, Node, Value};
 use super::variables::EnvFile;
-use crate::stack::blanks::Blank;
+use crate::stack::desired::Blank;
 use crate::stack::location::ComposeError;
 
 /// What reading these files needs.

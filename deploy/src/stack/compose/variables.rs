@@ -11,7 +11,7 @@ use skep_proto::text::without_bom;
 
 use super::budget::{Budget, VALUE};
 use super::interpolate::{Findings, substitute};
-use crate::stack::blanks::Blank;
+use crate::stack::desired::Blank;
 use crate::stack::location::{ComposeError, SourceLocation};
 
 /// Further warnings about environment files would not be read.

@@ -17,6 +17,7 @@ use skep_runtime::runtime::{ExecPlan, RunOutcome};
 use tokio::sync::Notify;
 
 use super::request::container_request;
+use crate::agent::templates::expand_templates;
 use crate::containers::container::ContainerManager;
 use crate::containers::health::Check;
 use crate::containers::{ExecError, Exit, InjectedFile, RecoveredContainer};
@@ -211,7 +212,7 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     async fn fetch(&self, task: &AssignedTask) -> Result<(), ExecError> {
         self.pull(&container_request(task)).await?;
         // The creation of the container reports a template that cannot be expanded.
-        let Ok(task) = super::templates::expand_templates(task) else {
+        let Ok(task) = expand_templates(task) else {
             return Ok(());
         };
         self.prepare_volumes(task.id, &task.spec.container).await?;
@@ -385,7 +386,7 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
         wake: &Arc<Notify>,
     ) -> Result<Vec<MountData>, ExecError> {
         let keeps_anonymous = task.data.as_ref().is_some_and(|data| data.keeps_anonymous);
-        let task = super::templates::expand_templates(task);
+        let task = expand_templates(task);
         let task = task.map_err(|error| ExecError::from_chain(&error))?;
         Self::mount_data(self, task.id, &task.spec.container, keeps_anonymous, wake).await
     }

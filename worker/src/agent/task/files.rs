@@ -8,9 +8,9 @@ use skep_proto::option::secret_env;
 use skep_proto::spec::FileUse;
 
 use super::exec::TaskRuntime;
-use super::templates::expand_templates;
 use super::{Contents, Driver, RETRY_DELAY, TaskAssignment};
 use crate::agent::step::{Local, Stage, pending_files, signals};
+use crate::agent::templates::expand_templates;
 use crate::containers::{ExecError, InjectedFile};
 use skep_proto::error::with_causes;
 

@@ -7,9 +7,9 @@ use skep_proto::network::Predefined;
 use skep_proto::spec::MountSource;
 
 use super::files::secret_variables;
-use super::templates::expand_templates;
 use super::{Driver, TaskAssignment, TaskRuntime};
 use crate::agent::step::{Mounts, Stage, creates_while_attaching};
+use crate::agent::templates::expand_templates;
 use crate::containers::ExecError;
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {

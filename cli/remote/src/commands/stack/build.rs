@@ -10,6 +10,7 @@ use skep_proto::image::{Digest, built_name};
 use skep_proto::spec::PLATFORM_LABEL;
 use skep_proto::wire;
 
+use super::build_inputs::open;
 use crate::commands::build::args::BuildArgs;
 use crate::commands::build::{context, image};
 use crate::commands::client::Client;
@@ -113,18 +114,6 @@ fn pin(wanted: &mut DesiredStack, built: &BTreeMap<String, Digest>) {
             (image.name, image.digest) = (name, Some(*digest));
         }
     }
-}
-
-/// Returns the Dockerfile and the context of a build.
-pub(super) fn open(build: &ServiceBuild) -> anyhow::Result<context::Inputs> {
-    let Some(text) = &build.dockerfile_inline else {
-        return context::open(&build.context, build.dockerfile().as_deref());
-    };
-    Ok(context::Inputs {
-        dockerfile: "dockerfile_inline".to_owned(),
-        dockerfile_text: Some(text.clone().into_bytes()),
-        ..context::of_files(&build.context)?
-    })
 }
 
 /// Returns a second name for an image, unless its first one is the stack's own. The cluster knows only named images, and

@@ -7,7 +7,7 @@ use skep_image::familiar;
 
 /// Returns the images that a build reads, by their familiar names.
 fn inputs(build: &ServiceBuild) -> anyhow::Result<BTreeSet<String>> {
-    let files = super::build::open(build)?;
+    let files = super::build_inputs::open(build)?;
     let options = skep_builder::Options {
         dockerfile: files.dockerfile,
         target: build.target.clone(),

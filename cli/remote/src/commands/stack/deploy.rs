@@ -14,9 +14,10 @@ use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
 use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
+use super::connection::connect;
 use super::display::DeployProgress;
 use super::{build, cancel, files, hints, rebuild};
-use crate::commands::client::{Client, is_unreachable};
+use crate::commands::client::Client;
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
 use crate::commands::watch::args::OutputArg;
@@ -359,16 +360,6 @@ fn desired(
         output::notice(&format!("Warning: {warning}"));
     }
     Ok(wanted)
-}
-
-pub(super) async fn connect(to: &TargetOptions) -> anyhow::Result<Client> {
-    let client = Client::connect(to)
-        .await
-        .map_err(|error| match is_unreachable(&error) {
-            true => RolloutResult::NoAnswer(format!("{error:#}")),
-            false => RolloutResult::Refused(format!("{error:#}")),
-        })?;
-    Ok(client)
 }
 
 /// Returns the final message of a deploy.

@@ -14,7 +14,8 @@ use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use super::args::{NamedArgs, RollbackArgs};
-use super::deploy::{WOULD_CHANGE, connect};
+use super::connection::connect;
+use super::deploy::WOULD_CHANGE;
 use super::display::DeployProgress;
 use crate::commands::client::Client;
 use crate::commands::deadline;

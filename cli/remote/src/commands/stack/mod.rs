@@ -2,8 +2,10 @@
 
 pub(crate) mod args;
 mod build;
+mod build_inputs;
 mod build_order;
 mod cancel;
+mod connection;
 mod deploy;
 mod display;
 mod files;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_deploy::stack::{Project, ServiceBuild, apply};
 
 use super::args::DeployArgs;
-use super::deploy::connect;
+use super::connection::connect;
 use super::files;
 use crate::commands::client::Client;
 use crate::endpoint::TargetOptions;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use super::Loader;
-use crate::stack::blanks::Blank;
 use crate::stack::compose::canonical::{PathBase, complete_dependency};
 use crate::stack::compose::tree::{Entry, Map, Node};
+use crate::stack::desired::Blank;
 use crate::stack::location::ComposeError;
 
 /// The variables that secrets and configs take their content from. Their values are never shown.

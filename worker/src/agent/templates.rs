@@ -9,9 +9,7 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::validate::{self, Invalid};
 
 /// Returns the task with its templates expanded. The result is validated like user input.
-pub(in crate::agent) fn expand_templates(
-    task: &AssignedTask,
-) -> Result<Cow<'_, AssignedTask>, Invalid> {
+pub(super) fn expand_templates(task: &AssignedTask) -> Result<Cow<'_, AssignedTask>, Invalid> {
     let Some(filling) = TemplateContext::of(task) else {
         return Ok(Cow::Borrowed(task));
     };
