@@ -10,6 +10,8 @@ use std::path::{Path, PathBuf};
 
 #[path = "tidy/budgets.rs"]
 mod budgets;
+#[path = "tidy/circles.rs"]
+mod circles;
 #[path = "tidy/counts.rs"]
 mod counts;
 #[path = "tidy/links.rs"]

@@ -140,7 +140,7 @@ fn is_rust(path: &str) -> bool {
     path.ends_with(".rs")
 }
 
-fn is_test(path: &str) -> bool {
+pub fn is_test(path: &str) -> bool {
     path.ends_with("tests.rs") || path.contains("/tests/") || path.starts_with("tests/")
 }
 
