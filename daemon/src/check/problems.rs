@@ -7,8 +7,9 @@ use skep_netd::firewall::{blocked_forwarding, input_filter};
 use skep_proto::firewall::InputFilter;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 
+use super::connectivity::Connectivity;
 use super::finding::State;
-use super::ipv6::{self, Connectivity};
+use super::ipv6;
 use super::machine::MIN_FREE_BYTES;
 use super::{firewall, incoming, overlay, syscalls};
 

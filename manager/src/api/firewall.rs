@@ -5,9 +5,9 @@ use skep_proto::level::Feature;
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 
-use super::Control;
+use super::{Control, require};
 use crate::plan::firewall;
-use crate::state::{Answer, Operation};
+use crate::state::{Answer, Change};
 
 impl Control {
     /// Names the ports of a stored service that a firewall blocks.
@@ -18,14 +18,11 @@ impl Control {
     /// It may be repeated, so it leaves the ID of its request to the other settings.
     pub(super) async fn filter_all_ports(&self) -> Result<(), Status> {
         let state = self.read().await?;
-        Feature::HostFirewall
-            .check(self.cluster(&state)?.feature_level)
-            .map_err(|error| Status::failed_precondition(error.to_string()))?;
+        self.cluster(&state)?;
+        require(&state, Feature::HostFirewall)?;
 
         let request = RequestId::new(rand::random());
-        let operations = vec![Operation::FilterAllPorts];
-        self.commit_with(request, Answer::Done, Vec::new(), operations)
-            .await
-            .map(drop)
+        let changes = vec![Change::FilterAllPorts];
+        self.commit(request, Answer::Done, changes).await.map(drop)
     }
 }

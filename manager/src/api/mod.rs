@@ -32,6 +32,7 @@ mod rollout;
 mod root;
 mod routes;
 mod rpc;
+mod run_mode;
 mod runs;
 mod scheduling;
 mod service_list;
@@ -52,6 +53,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, RequestId};
+use skep_proto::level::{Feature, UpgradeNeeded};
 use skep_proto::wire;
 use tokio::sync::Mutex;
 use tonic::server::NamedService;
@@ -65,7 +67,7 @@ use crate::peers::Peers;
 use crate::raft::Consensus;
 use crate::raft_store::RaftStore;
 use crate::rpc::errors;
-use crate::state::{Answer, Change, Operation, State};
+use crate::state::{Answer, Change, State};
 use crate::streams::NodeChannels;
 
 pub use crate::rpc::forward::Forward;
@@ -321,21 +323,9 @@ impl Control {
         response: Answer,
         changes: Vec<Change>,
     ) -> Result<u64, Status> {
-        self.commit_with(request, response, changes, Vec::new())
-            .await
-    }
-
-    /// Like [`Self::commit`], with operations after the changes.
-    async fn commit_with(
-        &self,
-        request: RequestId,
-        response: Answer,
-        changes: Vec<Change>,
-        operations: Vec<Operation>,
-    ) -> Result<u64, Status> {
         let outcome = self
             .store
-            .command_with(request, response, changes, operations)
+            .command(request, response, changes)
             .await
             .map_err(|error| errors::not_committed(&error))?;
         errors::check(&outcome)?;
@@ -348,6 +338,15 @@ impl Control {
             .cloned()
             .ok_or_else(|| Status::unavailable("the cluster is still being initialized; try again"))
     }
+}
+
+/// Refuses a request that needs `feature` while a manager runs the previous release.
+fn require(state: &State, feature: Feature) -> Result<(), Status> {
+    if state.has(feature) {
+        return Ok(());
+    }
+    let error = UpgradeNeeded(feature);
+    Err(Status::failed_precondition(error.to_string()))
 }
 
 /// Retries a command that conflicted with another change. The user gave no version, and the planner may modify services

@@ -5,20 +5,20 @@ use std::time::Duration;
 
 use skep_proto::channel::root_digest;
 use skep_proto::ids::TokenId;
-use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::level::Feature;
 use skep_proto::time::WallTime;
 use skep_proto::token::{DeployScope, StoredToken, Token, TokenRole, TokenSpec};
 use skep_proto::wire::{self, WireError, WireId};
 use skep_proto::{image, validate};
 use tonic::{Request, Response, Status};
 
-use super::{Control, retry_on_conflict};
+use super::{Control, require, retry_on_conflict};
 use crate::access::validate_grant;
 use crate::actor;
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::stacks::{Grant, StackRecord};
-use crate::state::{Answer, Change, Operation};
+use crate::state::{Answer, Change};
 
 /// Minimum lifetime of a token: anything shorter is a mistake.
 const MIN_LIFETIME: Duration = Duration::from_secs(1);
@@ -64,16 +64,14 @@ impl wire::tokens_server::Tokens for Control {
                 spec,
             };
             let stored = Arc::new(StoredToken { token, digest });
-            let changes = vec![Change::PutToken(stored)];
-            let right = message
-                .failure_logs
-                .then_some(Operation::AllowFailureLogs(id));
-            let mut rights = Vec::from_iter(right);
-            if let Some(grant) = grant {
-                rights.push(StackRecord::Grant(id, Arc::new(grant)).into_operation());
+            let mut changes = vec![Change::PutToken(stored)];
+            if message.failure_logs {
+                changes.push(Change::AllowFailureLogs(id));
             }
-            self.commit_with(request, Answer::Done, changes, rights)
-                .await?;
+            if let Some(grant) = grant {
+                changes.push(StackRecord::Grant(id, Arc::new(grant)).into_change());
+            }
+            self.commit(request, Answer::Done, changes).await?;
         }
         let made = self.store.stale().token(id).cloned();
         let made = made.ok_or_else(|| {
@@ -145,9 +143,8 @@ impl wire::tokens_server::Tokens for Control {
         let id = resolve::token(&state, &message.reference)?.token.id;
         // Only a cluster at the level of `Feature::SuspendedTokens` has such a token.
         if state.is_suspended(id) {
-            let operations = vec![Operation::SetSuspended(id, false)];
-            self.commit_with(request, Answer::Done, Vec::new(), operations)
-                .await?;
+            let changes = vec![Change::SetSuspended(id, false)];
+            self.commit(request, Answer::Done, changes).await?;
         }
         Ok(Response::new(wire::ReadmitTokenResponse::default()))
     }
@@ -165,10 +162,7 @@ impl Control {
     async fn change_token(&self, message: &wire::UpdateTokenRequest) -> Result<Token, Status> {
         let request = known(wire::request_id(&message.request))?;
         let state = self.read().await?;
-        if !state.has(Feature::TokenUpdates) {
-            let text = UpgradeNeeded(Feature::TokenUpdates).to_string();
-            return Err(Status::failed_precondition(text));
-        }
+        require(&state, Feature::TokenUpdates)?;
         let found = resolve::token(&state, &message.reference)?;
         let mut stored = StoredToken::clone(&found);
         if state.answered(request).is_some() {
@@ -180,12 +174,11 @@ impl Control {
         }
         let token = stored.token.clone();
         let grant = changed_grant(state.grant(token.id).map(Arc::as_ref), message)?;
-        let rights =
-            grant.map(|grant| StackRecord::Grant(token.id, Arc::new(grant)).into_operation());
+        let rights = grant.map(|grant| StackRecord::Grant(token.id, Arc::new(grant)).into_change());
         // The token's version also keeps two updates from overwriting each other's rights.
-        let changes = vec![Change::PutToken(Arc::new(stored))];
-        self.commit_with(request, Answer::Done, changes, Vec::from_iter(rights))
-            .await?;
+        let mut changes = vec![Change::PutToken(Arc::new(stored))];
+        changes.extend(rights);
+        self.commit(request, Answer::Done, changes).await?;
         Ok(token)
     }
 }

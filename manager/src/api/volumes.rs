@@ -5,7 +5,7 @@ pub(crate) mod list;
 use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
-use skep_proto::level::{Feature, UpgradeNeeded};
+use skep_proto::level::Feature;
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_users_server::VolumeUsers;
@@ -14,7 +14,7 @@ use skep_proto::{channel, validate};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::{Control, retry_on_conflict};
+use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::plan::level;
 use crate::plan::{standby, volumes};
@@ -108,8 +108,7 @@ impl ClusterVolumes for Control {
             Answer::Cluster(self.cluster(&state)?.id),
         );
         let operation = VolumeOperation::SetOnLoss(on_loss.into());
-        self.commit_with(id, response, Vec::new(), vec![operation.into()])
-            .await?;
+        self.commit(id, response, vec![operation.into()]).await?;
         Ok(Response::new(wire::SetVolumeLossResponse::default()))
     }
 }
@@ -160,10 +159,7 @@ impl Control {
         let id = request_id(&message.request)?;
         let name = &message.name;
         check_name(name)?;
-        if !state.has(Feature::Standby) {
-            let text = UpgradeNeeded(Feature::Standby).to_string();
-            return Err(Status::failed_precondition(text));
-        }
+        require(&state, Feature::Standby)?;
 
         let now = self.store.now();
         let response = |node: NodeId, copy: Option<&Standby>| {
@@ -201,13 +197,8 @@ impl Control {
             Status::failed_precondition(format!("cannot promote volume {name}: {reason}"))
         })?;
         let entry = standby::promotion(&state, copy, now);
-        self.commit_with(
-            id,
-            Answer::Node(copy.node),
-            entry.entry.changes,
-            entry.operations,
-        )
-        .await?;
+        self.commit(id, Answer::Node(copy.node), entry.changes)
+            .await?;
         Ok(response(copy.node, Some(copy)))
     }
 
@@ -259,10 +250,9 @@ impl Control {
             }
         }
 
-        let changes = Vec::from_iter(moves::forget_old_copies(&state, node, &reopened));
-        let operations = others.into_iter().chain([operation]).map(Into::into);
-        self.commit_with(id, Answer::Node(node), changes, operations.collect())
-            .await?;
+        let mut changes = Vec::from_iter(moves::forget_old_copies(&state, node, &reopened));
+        changes.extend(others.into_iter().chain([operation]).map(Into::into));
+        self.commit(id, Answer::Node(node), changes).await?;
 
         // The node would go on refusing backups of a copy that was outdated, until a task starts on it.
         for name in other_volumes.iter().chain([name]) {

@@ -8,19 +8,18 @@ use skep_proto::node::Node;
 use skep_proto::option::BackupOptions;
 use skep_proto::service::Service;
 use skep_proto::spec::HealthTest;
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 
 use super::Refusal;
 use super::catalog::Snapshot;
+use super::version::check_updated;
 use super::{binds, mapping, sources, unavailable};
 use crate::plan::volumes::{Subject, described};
 use crate::plan::{filter, standby, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::{Volume, is_wanted};
-use crate::state::{
-    Change, Operation, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes,
-};
+use crate::state::{Change, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes};
 
 pub(super) const NO_LOAD_COMMAND: &str = "the backup is a dump; give the service a command that loads it, with --backup-load, and one that reads the result, with --backup-dump";
 
@@ -364,28 +363,6 @@ fn check_drill(service: &Service, restore: &Restore, node: &Node) -> Result<(), 
     check_takes_tasks(node)
 }
 
-/// Fails if a slot still runs a former version. Its next task may have the new one, which is not known to start.
-pub(super) fn check_updated(
-    state: &State,
-    service: &Service,
-    slots: &[Slot],
-) -> Result<(), String> {
-    let mut tasks = slots
-        .iter()
-        .flat_map(|slot| state.tasks_in(service.id, *slot));
-    let runs_former = tasks.any(|task| {
-        let is_up = task.node.is_some_and(|node| !state.is_down(node));
-        is_up && task.status.state == TaskState::Running && task.template != service.template
-    });
-    if service.unfinished().is_none() || !runs_former {
-        return Ok(());
-    }
-    Err(format!(
-        "an update of {0} has not finished; wait for it, or undo it with: skep service rollback {0}",
-        service.spec.name
-    ))
-}
-
 /// Fails if the service has changed since the restore was planned, so that its tasks would not see the restored data.
 pub(super) fn check_mounts(
     state: &State,
@@ -420,10 +397,7 @@ pub(super) fn check_takes_tasks(node: &Node) -> Result<(), String> {
 ///
 /// # Errors
 /// Fails if that would take data away from another service, or stop a task for good.
-pub(super) fn switch(
-    state: &State,
-    restore: &Restore,
-) -> Result<(Vec<Change>, Vec<Operation>), String> {
+pub(super) fn switch(state: &State, restore: &Restore) -> Result<Vec<Change>, String> {
     let service = state
         .service_named(&restore.service)
         .ok_or("the service has been removed")?;
@@ -434,7 +408,7 @@ pub(super) fn switch(
     check_mounts(state, restore, service, node).map_err(|refusal| refusal.0)?;
     binds::check(state, restore, service)?;
 
-    let mut operations = Vec::new();
+    let mut changes = Vec::new();
     for name in binds::recorded(state, restore) {
         if volume_move::all(state)
             .iter()
@@ -455,7 +429,7 @@ pub(super) fn switch(
         for user in &users {
             check_user(state, restore, user, node)?;
         }
-        operations.push(Operation::from(VolumeOperation::Restore {
+        changes.push(Change::from(VolumeOperation::Restore {
             name: name.clone(),
             node: node.id,
             users: users.into_iter().collect(),
@@ -466,10 +440,8 @@ pub(super) fn switch(
     check_updated(state, service, &restore.slots())?;
 
     let names = Vec::from_iter(restore.volumes().cloned());
-    Ok((
-        Vec::from_iter(volume_move::forget_old_copies(state, node.id, &names)),
-        operations,
-    ))
+    changes.extend(volume_move::forget_old_copies(state, node.id, &names));
+    Ok(changes)
 }
 
 /// Returns the restored slots that mount a volume, and all that share their present copy or the one that is replaced.

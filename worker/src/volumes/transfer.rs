@@ -19,6 +19,7 @@ pub(crate) mod mirror;
 mod old_copy;
 mod open_files;
 pub(crate) mod pages;
+mod parallel;
 pub(crate) mod read;
 mod restore;
 pub(crate) mod sent;

@@ -7,11 +7,12 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::{Control, POLL_INTERVAL, Settings};
+use crate::api::require;
 use crate::plan::routes::dns::{CallResult, lack_of_addresses};
 use crate::routes::dns::provider::{Provider, put_credentials, stored_credentials};
 use crate::routes::served;
 use crate::state::routes::dns::DnsSettings;
-use crate::state::{Operation, State};
+use crate::state::{Change, State};
 
 /// It comes with the settings, but is stored apart from them and never shown.
 pub(super) const CREDENTIALS: &str = "dns-credentials";
@@ -27,9 +28,8 @@ pub(super) async fn verify(
 ) -> Result<(), Status> {
     let old = &state.route_settings().dns;
     let new = &new.dns;
-    if *new != DnsSettings::default() && !state.has(Feature::Dns) {
-        let error = skep_proto::level::UpgradeNeeded(Feature::Dns);
-        return Err(Status::failed_precondition(error.to_string()));
+    if *new != DnsSettings::default() {
+        require(state, Feature::Dns)?;
     }
     if new.provider.is_none() {
         let error = || Status::invalid_argument("--dns-credentials needs --dns-provider");
@@ -64,7 +64,7 @@ pub(super) async fn verify(
 }
 
 /// Returns the operation that stores new credentials, or drops those of a removed provider.
-pub(super) fn store(state: &State, new: &Settings, credentials: Option<&str>) -> Option<Operation> {
+pub(super) fn store(state: &State, new: &Settings, credentials: Option<&str>) -> Option<Change> {
     if new.dns.provider.is_none() {
         return (!stored_credentials(state).is_empty()).then(|| put_credentials(state, &[]));
     }

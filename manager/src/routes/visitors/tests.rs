@@ -57,7 +57,7 @@ impl Site {
         let texts = settings
             .iter()
             .map(|(name, text)| ((*name).into(), (*text).into()));
-        world.operate(
+        world.change(
             world
                 .state
                 .put_route_settings(Settings::default().with(&texts.collect()).unwrap()),
@@ -151,7 +151,7 @@ impl Site {
             .map(|(name, text)| ((*name).into(), (*text).into()));
         let settings = Settings::clone(self.world.state.route_settings()).with(&texts.collect());
         self.world
-            .operate(self.world.state.put_route_settings(settings.unwrap()));
+            .change(self.world.state.put_route_settings(settings.unwrap()));
     }
 
     /// Gives the cluster a name whose records have these addresses, and a TTL of 400 s.
@@ -175,7 +175,7 @@ impl Site {
             with_image_volumes: BTreeSet::new(),
         };
         let queued = requests::queue(&self.world.state, request, self.world.facts.now);
-        self.world.operate(queued.unwrap());
+        self.world.change(queued.unwrap());
     }
 
     fn may_reboot(&self) -> bool {
@@ -379,7 +379,7 @@ fn the_records_get_a_floating_address_only_once_it_has_moved() {
 #[test]
 fn a_restored_cluster_changes_nothing() {
     let mut site = Site::new(&[&RECORDS[..], &FLOATING].concat());
-    site.world.operate(site.world.state.pause_dns().unwrap());
+    site.world.change(site.world.state.pause_dns().unwrap());
     site.world.elect();
     (site.holder, site.records) = (None, Vec::new());
     site.turn(1, NodeState::Down, 120);

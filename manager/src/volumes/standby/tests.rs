@@ -174,13 +174,9 @@ fn a_plan_from_before_a_choice_places_no_task_on_the_old_copy() {
             users: vec![VolumeUser::new("db", old.slot)],
             empty: false,
         };
-        world.operate(choice.into());
+        world.change(choice.into());
 
-        assert!(
-            !world
-                .apply(LogEntry::new(stale, Vec::new()))
-                .is_fully_applied()
-        );
+        assert!(!world.apply(stale).is_fully_applied());
         world.run(10);
         assert_eq!(running_on(&world), [3]);
     }
@@ -276,7 +272,7 @@ fn a_reboot_waits_for_the_switch_and_fails_with_it() {
             timeout: Duration::from_secs(200),
             with_image_volumes: BTreeSet::new(),
         };
-        world.operate(requests::queue(&world.state, request, world.facts.now).unwrap());
+        world.change(requests::queue(&world.state, request, world.facts.now).unwrap());
         let phase = |world: &World| world.state.turn(NodeId::new(1)).unwrap().phase;
         world.run(5);
         assert_eq!(phase(&world), TurnPhase::Evacuating);

@@ -12,9 +12,10 @@ use rustix::io::Errno;
 use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::wire;
 
-use super::hashes::hash;
+use super::hashes::{hash, shorten};
 use super::pages::PageHashes;
-use super::read::{self, ENTRY_COST};
+use super::parallel;
+use super::read::ENTRY_COST;
 use super::write::ZERO_PAGE;
 use super::{BLOCK, interrupted};
 use crate::volumes::error::IoContext;
@@ -98,8 +99,8 @@ impl Lister<'_> {
         let mut options = File::options();
         let file = options.read(true).write(true).open(by_descriptor(handle))?;
         let path_hash = hash(path.as_os_str().as_bytes()).to_be_bytes();
-        let (page_size, mut offset, mut data_end) = (ZERO_PAGE.len() as u64, 0, 0);
-        while let Some(block) = read::next_block(&file, &mut offset, about.len())? {
+        let (page_size, mut data_end) = (ZERO_PAGE.len() as u64, 0);
+        parallel::hash_blocks(&file, about.len(), &mut |block, content| {
             for (number, page) in (0u64..).zip(block.bytes.chunks(ZERO_PAGE.len())) {
                 if *page != ZERO_PAGE[..page.len()] {
                     let start = block.index * BLOCK + number * page_size;
@@ -111,12 +112,12 @@ impl Lister<'_> {
                 self.blocks.push(wire::BlockHash {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
-                    content_hash: hash(&block.bytes).to_be_bytes().to_vec(),
+                    content_hash: shorten(&content).to_be_bytes().to_vec(),
                     page_hashes: PageHashes::of(&block.bytes).to_wire(),
                 });
             }
-            self.advance(BLOCK.min(about.len()))?;
-        }
+            self.advance(BLOCK.min(about.len()))
+        })?;
         free_zeros(&file, data_end, about.len().next_multiple_of(page_size))?;
         self.advance(ENTRY_COST)
     }

@@ -117,12 +117,10 @@ impl FileHasher {
         }
     }
 
-    /// Adds a block that is not all zeros, and returns its hash.
-    pub(super) fn add(&mut self, index: u64, bytes: &[u8]) -> Digest {
-        let digest = aws_lc_rs::digest::digest(&SHA256, bytes);
+    /// Adds the SHA-256 of a block that is not all zeros.
+    pub(super) fn add(&mut self, index: u64, hash: &Digest) {
         self.context.update(&index.to_be_bytes());
-        self.context.update(digest.as_ref());
-        digest
+        self.context.update(hash.as_ref());
     }
 
     /// Returns the hash, and adds it to `hashes` if it may be used again.

@@ -15,7 +15,6 @@ use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
-use std::sync::LazyLock;
 
 use rustix::fs::{FileType, Mode, OFlags, Timespec};
 use skep_fs::attributes::{Attributes, Unsupported};
@@ -29,18 +28,13 @@ use super::hashes::{self, Stamp};
 use super::is_copied;
 use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
+use super::parallel::THREADS;
 use tracker::{Changes, Tracker};
 
-/// More threads than this wait for the memory or the disk.
-const MAX_THREADS: usize = 8;
 /// Replaced clones that stay open. The limit keeps descriptors free for the rest of the daemon.
 const MAX_REPLACED: usize = 256;
 /// A copy leaves a twentieth of its file system free for the services, but no more than this.
 const MAX_RESERVE_BYTES: u64 = 1 << 30;
-
-static CORES: LazyLock<u64> = LazyLock::new(|| {
-    std::thread::available_parallelism().map_or(1, |cores| cores.get().min(MAX_THREADS) as u64)
-});
 
 /// Ends a pass with an error when it must not go on.
 pub(crate) type Interrupt<'a> = dyn Fn() -> io::Result<()> + 'a;
@@ -444,7 +438,7 @@ impl<'a> Pass<'a> {
         if !self.mirror.clones {
             let threads = match self.writers {
                 Writers::Running => 1,
-                Writers::Frozen => *CORES,
+                Writers::Frozen => *THREADS,
             };
             differences::update(&source, &copy, threads, &mut || {
                 self.mirror.follow_changes();

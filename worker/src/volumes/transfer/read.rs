@@ -4,14 +4,12 @@ use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use prost::Message;
-use rustix::fs::SeekFrom;
-use rustix::io::Errno;
 use skep_fs::attributes::{Attributes, Xattrs};
 use skep_fs::walk::{Node, Visit};
 use skep_proto::wire;
@@ -22,7 +20,7 @@ use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, shorten};
 use super::open_files::OpenFiles;
 use super::pages::{MAX_PAGED_BYTES, PageHashes};
 use super::sent::{Sent, SentBlock, SentFile};
-use super::{BLOCK, Verification, interrupted, is_copied};
+use super::{BLOCK, Verification, interrupted, is_copied, parallel};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
 use crate::volumes::record::{Record, VolumeDir};
@@ -339,29 +337,30 @@ impl Walker<'_> {
         }
     }
 
-    /// Passes each block of a file that is not all zeros to `each`.
+    /// Passes each block of a file that is not all zeros to `each`, with its SHA-256.
     fn read_blocks(
         &mut self,
         file: &File,
         about: &Metadata,
-        mut each: impl FnMut(&mut Self, wire::FileBlock) -> io::Result<()>,
+        mut each: impl FnMut(&mut Self, wire::FileBlock, Digest) -> io::Result<()>,
     ) -> io::Result<()> {
-        let (mut offset, mut left) = (0, disk_usage(about));
-        while let Some(block) = next_block(file, &mut offset, about.len())? {
+        let mut left = disk_usage(about);
+        parallel::hash_blocks(file, about.len(), &mut |block, hash| {
             let step = left.min(BLOCK);
             left -= step;
             self.advance(step)?;
-            if !block.bytes.is_empty() {
-                each(self, block)?;
+            if block.bytes.is_empty() {
+                return Ok(());
             }
-        }
+            each(self, block, hash)
+        })?;
         self.advance(left)
     }
 
     fn emit_content(&mut self, node: &Node, name: Vec<u8>) -> io::Result<()> {
         let file = node.open()?;
         (self.emit)(Entry::Create(name))?;
-        self.read_blocks(&file, &node.about, |walker, block| {
+        self.read_blocks(&file, &node.about, |walker, block, _| {
             (walker.emit)(Entry::Block(block))
         })?;
         (self.emit)(Entry::Close(attributes_of_open(&node.about, &file)?))
@@ -376,8 +375,8 @@ impl Walker<'_> {
             content
         } else {
             let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
-            self.read_blocks(&file, about, |_, block| {
-                hasher.add(block.index, &block.bytes);
+            self.read_blocks(&file, about, |_, block, hash| {
+                hasher.add(block.index, &hash);
                 Ok(())
             })?;
             hasher.finish(&mut self.sent.hashes)
@@ -441,9 +440,10 @@ impl Walker<'_> {
             (walker.emit)(entry)
         };
 
-        self.read_blocks(&file, about, |walker, block| {
+        self.read_blocks(&file, about, |walker, block, hash| {
             let index = block.index;
-            let hash = shorten(&hasher.add(index, &block.bytes));
+            hasher.add(index, &hash);
+            let hash = shorten(&hash);
             let known = old.and_then(|old| old.block(index));
             if let Some(same) = known.filter(|known| known.hash == hash) {
                 new.blocks.push(same.clone());
@@ -489,37 +489,6 @@ impl Walker<'_> {
 /// What the content of a file counts for in the progress.
 fn disk_usage(about: &Metadata) -> u64 {
     about.len().min(about.blocks().saturating_mul(512))
-}
-
-/// Reads the next block that is no hole. A block of zeros has no bytes.
-pub(super) fn next_block(
-    file: &File,
-    offset: &mut u64,
-    size: u64,
-) -> io::Result<Option<wire::FileBlock>> {
-    let index = match rustix::fs::seek(file, SeekFrom::Data(*offset)) {
-        Err(Errno::NXIO) => return Ok(None),
-        data => data? / BLOCK,
-    };
-    let start = index * BLOCK;
-    if start >= size {
-        return Ok(None);
-    }
-    *offset = start.saturating_add(BLOCK);
-    let mut bytes = vec![0; usize::try_from(BLOCK.min(size - start)).map_err(io::Error::other)?];
-    match file.read_exact_at(&mut bytes, start) {
-        // The file was truncated meanwhile, so the next pass reads it again.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        other => other?,
-    }
-    if bytes.first() == Some(&0) && bytes[1..] == bytes[..bytes.len() - 1] {
-        bytes.clear();
-    }
-    Ok(Some(wire::FileBlock {
-        index,
-        bytes,
-        offset: 0,
-    }))
 }
 
 fn attributes_of_open(about: &Metadata, file: &File) -> io::Result<wire::FileAttributes> {

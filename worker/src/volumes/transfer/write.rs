@@ -26,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::hashes::{self, FileHashes};
 use super::pages::PAGE;
-use super::{BLOCK, Verification, interrupted, is_copied, read};
+use super::{BLOCK, Verification, interrupted, is_copied, parallel, read};
 use crate::volumes::error::IoContext;
 use crate::volumes::fill::MAX_DEPTH;
 use crate::volumes::moving::{MovePeer, Stage};
@@ -68,14 +68,14 @@ pub(in crate::volumes) fn receive_tree(
     let mut all = || {
         Writer::apply(root, &mut entries)?;
         // The disk writes while the digest is computed. An early sync also shortens the one for which the tasks are stopped.
-        let directory = File::open(root)?;
-        std::thread::scope(|scope| {
-            let sync = || rustix::fs::syncfs(&directory);
-            let synced = std::thread::Builder::new().spawn_scoped(scope, sync)?;
-            let verified = verify(root, &mut entries, hashes, cancelled);
-            synced.join().map_err(|_| interrupted())??;
-            verified
-        })
+        let sync = |_| Ok(rustix::fs::syncfs(File::open(root)?).map(|()| None)?);
+        let verify = || verify(root, &mut entries, hashes, cancelled);
+        io::Result::Ok(
+            parallel::join(2, verify, &sync)?
+                .into_iter()
+                .flatten()
+                .next(),
+        )
     };
     all().doing("receive", root)
 }

@@ -10,11 +10,10 @@ use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
 use crate::volumes::transfer::pages::PAGE;
+use crate::volumes::transfer::parallel::{self, STRIPE};
 
 /// Files are compared in blocks of this size, which fit into a processor's cache.
 pub(super) const BLOCK: usize = 128 << 10;
-/// A thread takes this much of a file at a time, which lasts a few milliseconds.
-const STRIPE: u64 = 8 << 20;
 
 /// Is called before each block, and ends the comparison with an error.
 type Step<'a> = dyn FnMut() -> io::Result<()> + 'a;
@@ -114,19 +113,6 @@ pub(super) fn update(
         next.fetch_max(skipped, Ordering::Relaxed);
         reached?;
     };
-    std::thread::scope(|scope| {
-        // A thread that cannot be started leaves its share to the others.
-        let spawn = |_| {
-            let builder = std::thread::Builder::new();
-            builder.spawn_scoped(scope, || work(&mut || Ok(()))).ok()
-        };
-        let others = Vec::from_iter((1..threads.min(size / STRIPE)).filter_map(spawn));
-
-        let mut result = work(step);
-        for other in others {
-            let panicked = |_| Err(io::Error::other("a thread of the comparison has panicked"));
-            result = result.and(other.join().unwrap_or_else(panicked));
-        }
-        result
-    })
+    let threads = threads.min(size / STRIPE);
+    parallel::join(threads, || work(step), &|_| work(&mut || Ok(()))).map(drop)
 }
