@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::wire;
 
-use super::hashes::{hash, shorten};
+use super::hashes::hash;
 use super::pages::PageHashes;
 use super::parallel;
 use super::read::ENTRY_COST;
@@ -100,7 +100,7 @@ impl Lister<'_> {
         let file = options.read(true).write(true).open(by_descriptor(handle))?;
         let path_hash = hash(path.as_os_str().as_bytes()).to_be_bytes();
         let (page_size, mut data_end) = (ZERO_PAGE.len() as u64, 0);
-        parallel::hash_blocks(&file, about.len(), &mut |block, content| {
+        parallel::read_blocks(&file, about.len(), hash, &mut |block, content| {
             for (number, page) in (0u64..).zip(block.bytes.chunks(ZERO_PAGE.len())) {
                 if *page != ZERO_PAGE[..page.len()] {
                     let start = block.index * BLOCK + number * page_size;
@@ -112,7 +112,7 @@ impl Lister<'_> {
                 self.blocks.push(wire::BlockHash {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
-                    content_hash: shorten(&content).to_be_bytes().to_vec(),
+                    content_hash: content.to_be_bytes().to_vec(),
                     page_hashes: PageHashes::of(&block.bytes).to_wire(),
                 });
             }

@@ -22,7 +22,11 @@ const SUPPORTED_TYPES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010
 const TICK: Duration = Duration::from_millis(10);
 
 pub(in crate::volumes) fn hash(bytes: &[u8]) -> u128 {
-    shorten(&aws_lc_rs::digest::digest(&SHA256, bytes))
+    shorten(&sha256(bytes))
+}
+
+pub(super) fn sha256(bytes: &[u8]) -> Digest {
+    aws_lc_rs::digest::digest(&SHA256, bytes)
 }
 
 pub(super) fn shorten(digest: &Digest) -> u128 {

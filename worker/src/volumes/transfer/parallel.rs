@@ -5,7 +5,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-use aws_lc_rs::digest::{Digest, SHA256, digest};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use skep_proto::wire;
@@ -74,11 +73,12 @@ fn next_index(file: &File, offset: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// Passes each block that is no hole to `each`, ascending and with its SHA-256.
-pub(super) fn hash_blocks(
+/// Passes each block that is no hole to `each`, ascending and with what `hash` makes of its bytes.
+pub(super) fn read_blocks<T: Send>(
     file: &File,
     size: u64,
-    each: &mut dyn FnMut(wire::FileBlock, Digest) -> io::Result<()>,
+    hash: fn(&[u8]) -> T,
+    each: &mut dyn FnMut(wire::FileBlock, T) -> io::Result<()>,
 ) -> io::Result<()> {
     let mut start = 0;
     while start < size
@@ -92,7 +92,7 @@ pub(super) fn hash_blocks(
             while offset < end
                 && let Some(block) = next_block(file, &mut offset, end)?
             {
-                let hash = digest(&SHA256, &block.bytes);
+                let hash = hash(&block.bytes);
                 blocks.push((block, hash));
             }
             Ok(blocks)
@@ -131,12 +131,12 @@ mod tests {
         }));
 
         let mut found = Vec::new();
-        let mut note = |block: wire::FileBlock, hash: Digest| {
-            assert_eq!(hash.as_ref(), digest(&SHA256, &block.bytes).as_ref());
+        let mut note = |block: wire::FileBlock, length: usize| {
+            assert_eq!(length, block.bytes.len());
             found.push(block);
             Ok(())
         };
-        hash_blocks(&file, size, &mut note).unwrap();
+        read_blocks(&file, size, <[u8]>::len, &mut note).unwrap();
         assert!(found == expected && found.len() == 7, "{}", found.len());
     }
 }

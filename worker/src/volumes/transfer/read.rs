@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aws_lc_rs::digest::{Context, Digest, SHA256};
+use aws_lc_rs::digest::{Context, SHA256};
 use prost::Message;
 use skep_fs::attributes::{Attributes, Xattrs};
 use skep_fs::walk::{Node, Visit};
@@ -16,7 +16,7 @@ use skep_proto::wire;
 use skep_proto::wire::volume_entry::Entry;
 use tokio_util::sync::CancellationToken;
 
-use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, shorten};
+use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, sha256, shorten};
 use super::open_files::OpenFiles;
 use super::pages::{MAX_PAGED_BYTES, PageHashes};
 use super::sent::{Sent, SentBlock, SentFile};
@@ -337,15 +337,16 @@ impl Walker<'_> {
         }
     }
 
-    /// Passes each block of a file that is not all zeros to `each`, with its SHA-256.
-    fn read_blocks(
+    /// Passes each block of a file that is not all zeros to `each`, with its hash.
+    fn read_blocks<T: Send>(
         &mut self,
         file: &File,
         about: &Metadata,
-        mut each: impl FnMut(&mut Self, wire::FileBlock, Digest) -> io::Result<()>,
+        hash: fn(&[u8]) -> T,
+        mut each: impl FnMut(&mut Self, wire::FileBlock, T) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut left = disk_usage(about);
-        parallel::hash_blocks(file, about.len(), &mut |block, hash| {
+        parallel::read_blocks(file, about.len(), hash, &mut |block, hash| {
             let step = left.min(BLOCK);
             left -= step;
             self.advance(step)?;
@@ -360,9 +361,12 @@ impl Walker<'_> {
     fn emit_content(&mut self, node: &Node, name: Vec<u8>) -> io::Result<()> {
         let file = node.open()?;
         (self.emit)(Entry::Create(name))?;
-        self.read_blocks(&file, &node.about, |walker, block, _| {
-            (walker.emit)(Entry::Block(block))
-        })?;
+        self.read_blocks(
+            &file,
+            &node.about,
+            |_| (),
+            |walker, block, ()| (walker.emit)(Entry::Block(block)),
+        )?;
         (self.emit)(Entry::Close(attributes_of_open(&node.about, &file)?))
     }
 
@@ -375,7 +379,7 @@ impl Walker<'_> {
             content
         } else {
             let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
-            self.read_blocks(&file, about, |_, block, hash| {
+            self.read_blocks(&file, about, sha256, |_, block, hash| {
                 hasher.add(block.index, &hash);
                 Ok(())
             })?;
@@ -440,7 +444,7 @@ impl Walker<'_> {
             (walker.emit)(entry)
         };
 
-        self.read_blocks(&file, about, |walker, block, hash| {
+        self.read_blocks(&file, about, sha256, |walker, block, hash| {
             let index = block.index;
             hasher.add(index, &hash);
             let hash = shorten(&hash);
