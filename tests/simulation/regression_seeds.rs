@@ -24,7 +24,7 @@ struct RegressionSeed {
 }
 
 const REGRESSION_SEEDS: [RegressionSeed; 1] = [RegressionSeed {
-    seed: 5,
+    seed: 47,
     flaw: Bug::LostComeLast,
     broke: 9,
     story: "Managers died and were cut off while a node was down; in the pass in which its tasks were lost, another \
