@@ -293,6 +293,16 @@ impl<'a> Access<'a> {
 
         let mut wanted = self.reach_of(spec);
         wanted.retain(|reach| !self.allows(reach));
+
+        // A rollback returns to a promoted image that its source may no longer run.
+        let image = &spec.task.container.image;
+        let had_image = |old| names::images_of(old).any(|known| known == image);
+        if image.digest.is_some()
+            && old.is_some_and(had_image)
+            && let Some(reach) = self.image_reach(image)
+        {
+            wanted.remove(&reach);
+        }
         for service in self
             .own_services()
             .filter(|service| stack_of(&service.spec) == stack)

@@ -26,7 +26,7 @@ fn volume_pattern(spec: &ServiceSpec, name: &str) -> String {
         .replace("{{.Task.Slot}}", "*")
 }
 
-fn images_of(service: &Service) -> impl Iterator<Item = &ImageRef> {
+pub(super) fn images_of(service: &Service) -> impl Iterator<Item = &ImageRef> {
     let specs = service
         .history
         .iter()
