@@ -6,6 +6,7 @@ pub mod lifecycle;
 pub mod moves;
 pub mod ownership;
 pub mod plugins;
+mod postgres_ha;
 pub mod shared_disk;
 mod stack_data;
 mod standby;

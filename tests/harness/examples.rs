@@ -4,7 +4,12 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
+use serde_json::json;
+
+use crate::images::OciImage;
+use crate::packages;
 use crate::programs::{Layout, write};
 
 const PATH: [&str; 2] = [
@@ -167,6 +172,60 @@ pub(crate) fn postgres() -> PathBuf {
     let user = ["--config.user", "postgres", "--config.stopsignal", "SIGINT"];
     run_as(&postgres, "16", &["/usr/local/bin/database"], &user);
     postgres.archive("16", "postgres:16-alpine")
+}
+
+/// Of `postgres-ha`: the packages that its Dockerfile installs, and what their installation scripts would create.
+///
+/// # Panics
+/// As all here.
+pub fn postgres_ha() -> PathBuf {
+    let programs = "curl etcd-client etcd-server haproxy patroni postgresql-15 postgresql-client-15 python3-etcd";
+    let system = "coreutils dash grep libc-bin tzdata python3-minimal python3.11-minimal libpython3.11-stdlib";
+    let modules = "cdiff click dateutil dnspython pkg-resources prettytable psutil psycopg2 six urllib3 wcwidth yaml";
+    let modules = Vec::from_iter(modules.split(' ').map(|name| format!("python3-{name}")));
+
+    // A directory is named after its packages, and all of these would not fit into one name.
+    let tree = tempfile::tempdir_in(packages::cache()).expect("a directory for the image");
+    let root = tree.path();
+    for names in [programs, system, &modules.join(" ")] {
+        let part = packages::tree(&Vec::from_iter(names.split(' ')));
+        succeed(Command::new("cp").arg("-alf").arg(part.join(".")).arg(root));
+    }
+    write(root, "etc/passwd", "postgres:x:100:100::/tmp:/bin/sh\n");
+    write(root, "etc/group", "postgres:x:100:\n");
+    open(&root.join("tmp"));
+    // The packages come without LLVM, and pg_rewind's query would fail on loading it.
+    fs::remove_file(root.join("usr/lib/postgresql/15/lib/llvmjit.so")).expect("the JIT provider");
+
+    // Without its bytecode, each task would spend seconds on compiling.
+    let imports =
+        "import patroni.api, patroni.ctl, patroni.dcs.etcd3, patroni.ha, patroni.validator";
+    let python = ["/usr/bin/python3", "-E", "-c", imports];
+    succeed(Command::new("chroot").arg(root).args(python));
+
+    let owned_by_user = tempfile::tempdir_in(packages::cache()).expect("a directory for a layer");
+    let mut tar = Command::new("tar");
+    tar.args(["-cf", "-", "--numeric-owner", "-C"]);
+    tar.arg(owned_by_user.path());
+    for path in ["data", "var/run/postgresql"] {
+        owned(&owned_by_user.path().join(path), POSTGRES);
+        tar.arg(path);
+    }
+
+    let layers = vec![packages::layer(root), succeed(&mut tar)];
+    let config = json!({"User": "postgres", "Env": ["PATH=/usr/sbin:/usr/bin:/bin"]});
+    let image = OciImage::new(layers, config).archive("localhost/postgres-ha:latest");
+    let archive = packages::cache().join("postgres-ha.tar");
+    fs::write(&archive, image).expect("an archive");
+    archive
+}
+
+/// Returns the output of a command.
+fn succeed(command: &mut Command) -> Vec<u8> {
+    let output = command.output().expect("a program starts");
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command:?}: {errors}");
+    output.stdout
 }
 
 /// Of `blog`: both are a shell's, which look whether the settings and the secret came and the database is reached.

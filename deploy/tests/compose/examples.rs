@@ -92,7 +92,7 @@ fn our_examples_are_read() {
         assert_eq!(warnings, Vec::<String>::new());
         seen += 1;
     }
-    assert_eq!(seen, 8);
+    assert_eq!(seen, 9);
 }
 
 /// A text of characters that YAML, the shell or a variable gives a meaning to.
