@@ -58,14 +58,25 @@ fn available(report: &mut Report<'_>, service: &Service) -> bool {
     };
 
     let source = state.host(copy.source);
-    let cause = format!(
-        "volume {name} on {source} is out of reach; the standby copy on {} lacks the last {} before that",
-        state.host(copy.node),
-        in_seconds(gap)
-    );
-    let advice = format!(
-        "wait for {source}, or go on without those writes: skep volume promote {name}; to see the copies"
-    );
+    let host = state.host(copy.node);
+    let gap = in_seconds(gap);
+    let promote = format!("skep volume promote {name}; to see the copies");
+    // A removed node does not return, and the time of its loss is unknown.
+    let (cause, advice) = if state.node(copy.source).is_none() {
+        (
+            format!(
+                "volume {name} was on a node that has been removed; the standby copy on {host} is {gap} old"
+            ),
+            format!("to go on without later writes: {promote}"),
+        )
+    } else {
+        (
+            format!(
+                "volume {name} on {source} is out of reach; the standby copy on {host} lacks the last {gap} before that"
+            ),
+            format!("wait for {source}, or go on without those writes: {promote}"),
+        )
+    };
     report
         .add(kind::STANDBY_AVAILABLE, Subject::Service(service), &cause)
         .advise(&advice, "skep volume ls --cluster");

@@ -304,6 +304,12 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
     // A promotion back renames it.
     lab.kill("node-3").unwrap();
     scene.status_says("standby-available");
+    let removed = scene.cluster.skep_output(MANAGER, "node rm node-3");
+    assert!(
+        removed.err.contains("skep volume promote wal"),
+        "{removed:?}"
+    );
+    scene.status_says("has been removed; the standby copy on node-2 is");
     scene.ok("volume promote wal");
     scene.commits_on("node-2");
     let names = scene.cluster.skep_ok("node-2", "volume ls");

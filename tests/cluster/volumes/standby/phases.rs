@@ -127,7 +127,7 @@ impl Case<'_> {
         output
     }
 
-    /// Returns the time before which the copy is said to have all writes.
+    /// Returns the time before which the copy is said to have all writes. `before` runs once it can be promoted.
     fn start_promotion(&self, before: impl FnOnce()) -> u64 {
         self.scene.status_says("standby-available");
         let captured_ms = self.scene.captured_ms(self.standby).unwrap();

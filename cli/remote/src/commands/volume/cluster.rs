@@ -190,9 +190,19 @@ pub(in crate::commands) async fn drain_warnings(client: &Client, node: &str) -> 
 
 /// Returns the warnings for the removal of a node.
 pub(in crate::commands) async fn removal_warnings(client: &Client, node: &str) -> Vec<String> {
-    let warnings = users_on(client, node).await.into_iter().map(|(volume, node, user, on_loss)| {
+    let users = users_on(client, node).await;
+    let mut standbys = Vec::new();
+    for (volume, ..) in &users {
+        let copies = known(client, volume, "").await.copies.into_iter();
+        standbys.extend(copies.filter(|copy| copy.status() == CopyStatus::Standby));
+    }
+
+    let warnings = users.into_iter().map(|(volume, node, user, on_loss)| {
         let effect = match on_loss {
             VolumeLoss::Empty => "starts on another node with an empty volume".to_owned(),
+            _ if standbys.iter().any(|copy| copy.name == volume) => {
+                format!("waits until you promote its standby copy with: skep volume promote {volume}")
+            }
             _ => format!(
                 "waits until you choose another copy with: skep volume use {volume} --service {user} --node NODE, or \
                  an empty volume with: skep volume use {volume} --service {user} --empty"
