@@ -159,10 +159,12 @@ fn send_requests(site: &Site, nodes: &[&'static str], recorder: &Recorder) {
                     let response = client
                         .path
                         .map_or_else(|| redis(to, "PING"), |path| get(to, path));
+                    let ended = recorder.now();
                     recorder.edit().requests.push(Request {
                         client,
                         node,
                         at,
+                        ended,
                         response,
                     });
                 });

@@ -257,6 +257,7 @@ mod tests {
                     client,
                     node: "node-1",
                     at,
+                    ended: at,
                     response,
                 });
             }

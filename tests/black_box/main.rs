@@ -77,6 +77,7 @@ fn record(site: &Site, pair: Pair, delay: Duration) -> Timeline {
         let _clients = clients::start(scope, site, pair.operation.entry_nodes(), &recorder);
         let is_served = || recorder.all_succeed();
         site.cluster.until("all clients are served", is_served);
+        pair.operation.await_first_writes(site);
 
         recorder.begin_fault();
         recorder.edit().hidden_problem = pair.fault.hidden_problem();
@@ -100,11 +101,12 @@ fn record(site: &Site, pair: Pair, delay: Duration) -> Timeline {
 fn run(pair: Pair, seed: u64) -> bool {
     let index = pair.fault as u64 * 100 + pair.operation as u64;
     let mut random = StdRng::seed_from_u64(seed * 10_000 + index);
-    // An anonymous volume ends with its service, which a rename removes.
-    let kinds = if pair.operation == Operation::Rename {
-        3
-    } else {
-        Storage::ALL.len()
+    let kinds = match pair.operation {
+        // An anonymous volume ends with its service, which a rename removes.
+        Operation::Rename => 3,
+        // Its commands name the volume, and a directory has no standby copy.
+        Operation::Standby => 1,
+        _ => Storage::ALL.len(),
     };
     let turn = pair.fault as usize + pair.operation as usize + usize::try_from(seed / 2).unwrap();
     let layout = Layout {
@@ -132,7 +134,9 @@ fn run(pair: Pair, seed: u64) -> bool {
     violations.retain(|violation| !pair.accepts(violation));
     let name = pair.name();
     if violations.is_empty() {
-        println!("passed: {name}, seed {seed}, {:?}", layout.storage);
+        let codes = Vec::from_iter(timeline.commands.iter().map(|command| command.code));
+        let storage = layout.storage;
+        println!("passed: {name}, seed {seed}, {storage:?}, exit codes {codes:?}");
         return true;
     }
 

@@ -1,6 +1,6 @@
 //! What an operator does while the fault lasts.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
 use skep_harness::cluster::{Cluster, pause};
@@ -40,10 +40,11 @@ pub enum Operation {
     Canary,
     Networks,
     BlueGreen,
+    Standby,
 }
 
 impl Operation {
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -61,6 +62,7 @@ impl Operation {
         Self::Canary,
         Self::Networks,
         Self::BlueGreen,
+        Self::Standby,
     ];
 
     pub fn name(self) -> &'static str {
@@ -82,6 +84,7 @@ impl Operation {
             Self::Canary => "canary",
             Self::Networks => "networks",
             Self::BlueGreen => "blue-green",
+            Self::Standby => "standby",
         }
     }
 
@@ -143,11 +146,22 @@ impl Operation {
                     "backup config --repository {files}/repository --password-secret key"
                 ));
             }
+            Self::Standby => add_standby(site),
             Self::Networks => site.require("network create other"),
             Self::BlueGreen => site.require(&format!(
                 "service create --name cache-green --replicas 0 --network {AS_STORE} {SHARED_FLAGS} redis:7"
             )),
             _ => {}
+        }
+    }
+
+    /// Lets a standby copy get the clients' table and their first rows, which no promotion may lose then.
+    pub fn await_first_writes(self, site: &Site) {
+        if self == Self::Standby {
+            let written = SystemTime::now();
+            site.cluster.until("the standby copy is refreshed", || {
+                standby_copy(site).is_some_and(|(_, captured)| captured > written)
+            });
         }
     }
 
@@ -208,6 +222,7 @@ impl Operation {
                 );
                 run("rollout promote web", Goal::Version("2"));
             }
+            Self::Standby => switch_or_promote(site, recorder),
             Self::Networks => run(CHANGE_NETWORKS, Goal::Serve("cache")),
             Self::BlueGreen => {
                 if record(site, recorder, "service scale cache-green=1", Goal::Other) == 0 {
@@ -247,6 +262,45 @@ fn record(site: &Site, recorder: &Recorder, line: &str, goal: Goal) -> i32 {
         output: output.out + &output.err,
     });
     output.code
+}
+
+/// Returns the node of the database's standby copy, and the time before which that copy has all writes.
+fn standby_copy(site: &Site) -> Option<(String, SystemTime)> {
+    let copies = site
+        .cluster
+        .try_list(MANAGER, &["volume", "ls", "--cluster"])?;
+    let copy = copies.iter().find(|copy| copy["status"] == "standby")?;
+    let captured: jiff::Timestamp = copy["captured"].as_str()?.parse().ok()?;
+    let captured = UNIX_EPOCH + captured.as_duration().unsigned_abs();
+    Some((copy["node"].as_str()?.to_owned(), captured))
+}
+
+/// Puts the copy on the other worker, so the fault strikes either the database or its copy.
+fn add_standby(site: &Site) {
+    site.require(&format!("node update --availability pause {MANAGER}"));
+    site.require("service update --standby 2s db");
+    site.cluster.until("the standby copy has the data", || {
+        standby_copy(site).is_some()
+    });
+    site.require(&format!("node update --availability active {MANAGER}"));
+}
+
+/// Switches to the standby copy without a loss. Where that fails, it gives up the writes that the copy lacks.
+fn switch_or_promote(site: &Site, recorder: &Recorder) {
+    let (node, _) = standby_copy(site).unwrap();
+    let switch = format!("volume move rows --to {node}");
+    if record(site, recorder, &switch, Goal::Serve("db")) == 0 {
+        return;
+    }
+
+    // A move whose task has failed on the target leaves no standby copy.
+    let Some((_, captured)) = standby_copy(site) else {
+        return;
+    };
+    let captured = recorder.now().saturating_sub(captured.elapsed().unwrap());
+    if record(site, recorder, "volume promote rows", Goal::Serve("db")) == 0 {
+        recorder.edit().given_up = captured..recorder.now();
+    }
 }
 
 fn shut_down(cluster: &Cluster) {

@@ -1,5 +1,6 @@
 //! What the clients and the operator saw, and when. Times count from the start of the clients.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -18,6 +19,7 @@ pub struct Request {
     pub client: &'static Client,
     pub node: &'static str,
     pub at: Duration,
+    pub ended: Duration,
     pub response: io::Result<String>,
 }
 
@@ -84,6 +86,8 @@ pub struct Timeline {
     pub stranded: Vec<&'static str>,
     /// The floating address has stayed on a node that is down.
     pub strands_visitors: bool,
+    /// The time whose writes a promotion of the standby copy may lose.
+    pub given_up: Range<Duration>,
     pub lost_writes: usize,
     /// The clients were not served again after the fault.
     pub stays_broken: bool,
@@ -120,11 +124,15 @@ impl Timeline {
         outages
     }
 
+    /// Returns the IDs of the rows that the database must have.
     pub fn acknowledged_writes(&self) -> Vec<String> {
         let writes = self
             .requests
             .iter()
-            .filter(|request| request.client.service == "db");
+            .filter(|request| request.client.service == "db")
+            .filter(|request| {
+                request.ended < self.given_up.start || request.at >= self.given_up.end
+            });
         writes
             .filter_map(|request| request.response.as_ref().ok().cloned())
             .collect()
