@@ -151,6 +151,11 @@ pub(crate) fn waiting<'a>(
         .filter(move |task| awaited(state, task).is_some_and(|(it, _)| it.id == record.id))
 }
 
+/// Whether a task needs its networks, and the other nodes would not reach it on `node`.
+fn is_isolated_on(state: &State, node: NodeId, task: &Task) -> bool {
+    state.is_isolated(node) && !task.attachments.is_empty()
+}
+
 /// Returns how many tasks of a finished move have not yet run on the target for the monitor time of their service.
 ///
 /// # Errors
@@ -180,6 +185,11 @@ pub fn starting(state: &State, record: &VolumeMove, now: ClusterTime) -> Result<
         };
         if failed && !attempt::succeeded(state, service, task) {
             return Err(format!("{name} {}", attempt::end_of(task)));
+        }
+        if is_isolated_on(state, record.to, task) {
+            return Err(format!(
+                "the other nodes cannot reach {name} there; see: skep status"
+            ));
         }
         let running = state.times(task.id).running;
         let stable = running.is_some_and(|at| now.since(at) >= attempt::monitor(service));

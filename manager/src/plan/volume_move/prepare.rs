@@ -8,7 +8,7 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::{all, edited, find, forget_left_on, host, uses};
+use super::{all, edited, find, forget_left_on, host, is_isolated_on, uses};
 use crate::plan::affinity::Rules;
 use crate::plan::filter::{self, Unfit};
 use crate::plan::stop::{Conditions, Guard, Purpose, Refusal};
@@ -451,6 +451,11 @@ fn cannot_follow(
         };
         if let Some(other) = volumes.into_iter().map(|volume| volume.name).find(left) {
             return Some(format!("{name} now also mounts volume {other}"));
+        }
+        if is_isolated_on(state, to.id, task) && !is_isolated_on(state, from.id, task) {
+            return Some(format!(
+                "{name} would not serve on node {target}, whose containers the other nodes cannot reach; see: skep status"
+            ));
         }
         reserved = reserved.plus(spec.reservations);
         let mut unfit = filter::all_unfit(state, service, spec, to).into_iter();
