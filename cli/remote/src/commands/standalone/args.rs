@@ -23,7 +23,7 @@ pub(crate) enum StandaloneCommand {
     Start(StartArgs),
     /// Stop containers.
     Stop(StopArgs),
-    /// Restart containers.
+    /// Restart containers or services.
     Restart(StopArgs),
     /// Remove containers.
     #[command(alias = "remove")]
