@@ -263,14 +263,15 @@ fn patroni_keeps_every_commit_through_failures_and_planned_stops() {
     // The spare has members now, and is lost for good. The drained node replaces it.
     let copies = scene.cluster.list("node-1", &["volume", "ls", "--cluster"]);
     let moved = copies.iter().filter(|copy| copy["node"] == "node-4");
+    let names = Vec::from_iter(moved.map(|copy| text(copy, "name")));
+    scene.ok(&format!("volume rm {} --node {node}", names.join(" ")));
     scene.away = Some("node-4".to_owned());
     scene.cluster.lab.kill("node-4").unwrap();
     scene
         .cluster
         .until("it is down", || scene.cluster.ready() == 3);
     scene.ok("node rm node-4");
-    for name in moved.map(|copy| text(copy, "name")) {
-        scene.ok(&format!("volume rm {name} --node {node}"));
+    for name in names {
         scene.ok(&format!("volume use {name} --empty"));
     }
     scene.is_redundant();
