@@ -177,10 +177,14 @@ impl VolumeEdit<'_> {
             copy.presence > Presence::Expected
                 && !(copy.shared || copy.empty || volume.has_writer(*node))
         });
-        if volume.copies.is_empty() {
+        if volume.copies.is_empty() && (was_shared || !self.state.has(Feature::SlotData)) {
             volume.users.clear();
         } else if was_shared || !has_spare {
+            // A slot whose own copy is lost goes on waiting for a choice.
             volume.users.retain(|_, it| it.node != node);
+        }
+        if volume.copies.is_empty() {
+            self.forget_removed_users(0);
         }
     }
 

@@ -183,6 +183,28 @@ fn a_plan_from_before_a_choice_places_no_task_on_the_old_copy() {
 }
 
 #[test]
+fn the_removal_of_an_outdated_copy_starts_no_waiting_slot_on_an_empty_volume() {
+    let mut world = world_with(|_| {});
+    world.turn(1, NodeState::Down);
+    promote(&mut world);
+    install(&mut world, true);
+    list_volume(&mut world, 2);
+    world.turn(1, NodeState::Up);
+    world.run(5);
+    assert_eq!(running_on(&world), [2]);
+
+    world.turn(2, NodeState::Down);
+    let node = NodeId::new(2);
+    let version = world.state.node(node).unwrap().version;
+    world.change(Change::DeleteNode { node, version });
+    world.run(5);
+    world.edit_node(1, |node| node.description.volumes.clear());
+    world.run(60);
+    assert_eq!(running_on(&world), [0; 0]);
+    assert_eq!(world.state.reloaded(), world.state);
+}
+
+#[test]
 fn an_orphaned_task_is_told_to_stop_without_a_drain() {
     let mut world = world_with(|_| {});
     let task = world.state.tasks().next().unwrap().id;
