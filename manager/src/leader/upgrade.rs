@@ -59,7 +59,7 @@ pub(crate) async fn record_release(store: &RaftStore, known: &Node, level: u32, 
             changes: vec![Change::PutNode(Arc::new(node))],
             ..Entry::default()
         };
-        commit(store, entry.into()).await;
+        commit(store, entry).await;
     }
 }
 

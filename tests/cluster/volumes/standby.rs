@@ -230,20 +230,7 @@ fn load_sqlite(cluster: &Cluster) {
     load_image(cluster, archive.path());
 }
 
-#[test]
-#[ignore = "slow tier"]
-fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
-    let scene = postgres(1, "");
-    let lab = &scene.cluster.lab;
-    scene.refreshes("node-3");
-    scene.fails("volume promote rows", "skep volume move rows");
-    assert!(
-        !scene
-            .cluster
-            .skep_ok("node-3", "volume ls")
-            .contains("rows")
-    );
-
+fn drill_the_copy(scene: &Scene) {
     // The drill has no client, because its task cannot write to the reports.
     let rows = format!("test $({} | wc -l) -gt 10", POSTGRES.rows);
     for (check, timeout, verdict) in [
@@ -268,6 +255,23 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
     scene.cluster.until("the clones are gone", || {
         scene.cluster.skep_ok("node-3", "volume ls -q").is_empty()
     });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
+    let scene = postgres(1, "");
+    let lab = &scene.cluster.lab;
+    scene.refreshes("node-3");
+    scene.fails("volume promote rows", "skep volume move rows");
+    assert!(
+        !scene
+            .cluster
+            .skep_ok("node-3", "volume ls")
+            .contains("rows")
+    );
+
+    drill_the_copy(&scene);
 
     // At this interval, a refresh is usually under way.
     for victim in ["node-3", MANAGER, "node-2"] {

@@ -42,18 +42,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Fails if the output cannot be written.
 pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
     if args.plan {
-        let diff_args = DiffArgs {
-            stack: args.stack,
-            files: args.files,
-            prune: args.prune,
-            origin: args.origin,
-            backups: args.backups,
-        };
-        let mode = PreviewMode::Plan {
-            builds: args.build,
-            atomic: args.atomic.unwrap_or(true),
-        };
-        return show_plan(to, diff_args, mode).await;
+        return plan(to, args).await;
     }
 
     let options = DeployOptions {
@@ -126,6 +115,22 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         &hints::with_build_advice(&end, summary(&end), &unbuilt),
     )?;
     Ok(ExitCode::from(end.code()))
+}
+
+/// Runs `skep stack deploy --plan`.
+async fn plan(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
+    let diff_args = DiffArgs {
+        stack: args.stack,
+        files: args.files,
+        prune: args.prune,
+        origin: args.origin,
+        backups: args.backups,
+    };
+    let mode = PreviewMode::Plan {
+        builds: args.build,
+        atomic: args.atomic.unwrap_or(true),
+    };
+    show_plan(to, diff_args, mode).await
 }
 
 /// Prints the result of a command, and returns its exit code.
