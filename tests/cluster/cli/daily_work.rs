@@ -149,7 +149,7 @@ fn a_stack_token_works_in_its_tasks_and_is_audited() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let developer = Developer::new(&cluster, &[1], STACK);
     work_on_tasks(&developer);
-    developer.expect("skep exec shop_web sh -c 'exit 7'", 7, "");
+    developer.expect("skep exec shop_web true", 127, "not found in the container");
 
     let label = "--label com.docker.stack.namespace=bank";
     cluster.skep_ok(
@@ -552,7 +552,7 @@ fn an_ssh_context_does_the_same_and_the_audit_log_names_the_user_behind_sudo() {
     let mut developer = Developer::new(&cluster, &[1], STACK);
     developer.skep = format!("{CLIENT} -H ssh://admin@node-1");
     work_on_tasks(&developer);
-    developer.expect("skep exec shop_web sh -c 'exit 7'", 7, "");
+    developer.expect("skep exec shop_web true", 127, "not found in the container");
     developer.expect("skep audit --by 'admin@node-1 as root'", 0, "debug-task");
 
     // The SSH server does not notice this.
