@@ -361,11 +361,19 @@ impl Cluster {
     ///
     /// # Panics
     /// When it does not hold within [`DEADLINE`], with the log of every daemon.
-    pub fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
+    pub fn until(&self, what: &str, holds: impl FnMut() -> bool) {
+        self.until_within(DEADLINE, what, holds);
+    }
+
+    /// Like [`Self::until`], for something that takes longer.
+    ///
+    /// # Panics
+    /// When it does not hold within `limit`.
+    pub fn until_within(&self, limit: Duration, what: &str, mut holds: impl FnMut() -> bool) {
         let begin = Instant::now();
         while !holds() {
             assert!(
-                begin.elapsed() < DEADLINE,
+                begin.elapsed() < limit,
                 "not in time: {what}\n{}",
                 self.logs()
             );

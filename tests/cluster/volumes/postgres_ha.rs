@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 use skep_harness::cluster::Cluster;
@@ -22,6 +22,9 @@ const STACK: &str = concat!(
 const MANAGERS: [&str; 3] = ["node-1", "node-2", "node-3"];
 /// The last one is a spare, to which members can move.
 const NODES: [&str; 4] = ["node-1", "node-2", "node-3", "node-4"];
+
+/// A former primary recovers, is rewound and syncs all its files before it follows again.
+const REJOIN: Duration = Duration::from_secs(300);
 
 const PSQL: &str = "/usr/lib/postgresql/15/bin/psql";
 const CLIENT: &str = r#"insert="insert into kept (node) values ('$NODE') returning *;"
@@ -73,6 +76,8 @@ impl Scene {
         );
         let create = Vec::from_iter(create.split_whitespace().chain([CLIENT, PSQL]));
         scene.cluster.skep("node-1", &create);
+        scene.is_redundant();
+        scene.writes_and_keeps_all("the deploy");
         scene
     }
 
@@ -154,7 +159,7 @@ impl Scene {
 
     /// Waits until both replicas follow the primary, and one of them may take over.
     fn is_redundant(&self) {
-        self.cluster.until("all members run", || {
+        self.cluster.until_within(REJOIN, "all members run", || {
             let runs = |service| self.cluster.running(self.manager(), service).len() == 3;
             runs("pg_etcd") && runs("pg_patroni")
         });
@@ -221,10 +226,8 @@ fn text<'a>(object: &'a Value, key: &str) -> &'a str {
 
 #[test]
 #[ignore = "slow tier"]
-fn patroni_keeps_every_commit_through_failures_and_planned_stops() {
+fn patroni_keeps_every_commit_through_failures() {
     let mut scene = Scene::deploy();
-    scene.is_redundant();
-    scene.writes_and_keeps_all("the deploy");
 
     let node = scene.primary_node();
     scene.survives_power_loss("the primary's power loss", &node);
@@ -240,6 +243,12 @@ fn patroni_keeps_every_commit_through_failures_and_planned_stops() {
 
     let node = scene.cluster.leader("node-1").unwrap();
     scene.survives_power_loss("the leader's power loss", &node);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn patroni_keeps_every_commit_through_planned_stops_and_a_replacement() {
+    let mut scene = Scene::deploy();
 
     let update = scene.out.path().join("update.yaml");
     fs::write(&update, UPDATE).unwrap();
