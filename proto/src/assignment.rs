@@ -172,5 +172,5 @@ pub struct Report {
     /// The tasks whose use of their mounts has changed. Managers commit this before the statuses.
     pub data: Vec<(TaskId, TaskData)>,
     /// The ports that this node's firewall closes, if changed.
-    pub firewall: Option<crate::firewall::InputFilter>,
+    pub firewall: Option<crate::firewall::Firewall>,
 }

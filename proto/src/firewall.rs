@@ -91,11 +91,24 @@ pub enum FirewallProgram {
     /// iptables, with the chain `INPUT`.
     #[default]
     Iptables,
+    /// ip6tables, with the chain `INPUT`.
+    Ip6tables,
     /// nft, with the family, the table and the name of the chain.
     Nftables(String),
 }
 
-/// The input rules of a node for IPv4. The default closes nothing.
+/// The input rules of a node. The default closes nothing.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Firewall {
+    /// For IPv4 clients.
+    pub ipv4: InputFilter,
+    /// For IPv6 clients. It closes nothing on a node without IPv6.
+    pub ipv6: InputFilter,
+    /// Whether the node has a default route only for IPv6.
+    pub is_ipv6_only: bool,
+}
+
+/// The input rules of a node for one IP version.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct InputFilter {
     /// Its program.
@@ -126,6 +139,9 @@ impl InputFilter {
                 }
                 FirewallProgram::Iptables => {
                     format!("iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT")
+                }
+                FirewallProgram::Ip6tables => {
+                    format!("ip6tables -I INPUT -p {protocol} --dport {port} -j ACCEPT")
                 }
                 FirewallProgram::Nftables(chain) => {
                     format!("nft insert rule {chain} {protocol} dport {port} accept")

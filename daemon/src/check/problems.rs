@@ -3,8 +3,8 @@
 use std::io;
 use std::path::Path;
 
-use skep_netd::firewall::{blocked_forwarding, input_filter};
-use skep_proto::firewall::InputFilter;
+use skep_netd::firewall::{blocked_forwarding, input_filters};
+use skep_proto::firewall::Firewall;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 
 use super::connectivity::Connectivity;
@@ -32,8 +32,15 @@ pub(crate) fn changing(data_root: &Path, ports: Option<(u16, u16)>) -> HostProbl
 }
 
 /// Returns the ports that the firewall closes to this machine's clients.
-pub(crate) fn closed_ports() -> io::Result<InputFilter> {
-    input_filter(Connectivity::of_machine() == Connectivity::Ipv6Only)
+pub(crate) fn closed_ports() -> io::Result<Firewall> {
+    let connectivity = Connectivity::of_machine();
+    let [ipv4, ipv6] = input_filters()?;
+    let ipv6 = Some(ipv6).filter(|_| connectivity != Connectivity::NoIpv6);
+    Ok(Firewall {
+        ipv4,
+        ipv6: ipv6.unwrap_or_default(),
+        is_ipv6_only: connectivity == Connectivity::Ipv6Only,
+    })
 }
 
 fn of_firewall(ports: Option<(u16, u16)>) -> Option<String> {

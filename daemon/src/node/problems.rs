@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use skep_proto::firewall::InputFilter;
+use skep_proto::firewall::Firewall;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_runtime::cgroup::GuardSettings;
 use tokio::task::spawn_blocking;
@@ -28,7 +28,7 @@ const MAX_FIREWALL_REST: Duration = Duration::from_secs(10);
 /// each check unless they are many.
 #[derive(Default)]
 struct FirewallWatch {
-    filter: InputFilter,
+    filter: Firewall,
     rests_until: Option<Instant>,
 }
 

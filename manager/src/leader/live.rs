@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::encryption::EncryptionReport;
-use skep_proto::firewall::InputFilter;
+use skep_proto::firewall::Firewall;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::node::NodeState;
@@ -114,7 +114,7 @@ struct NodeLive {
     /// Published ports in use by another program on the node.
     taken_ports: BTreeSet<(Protocol, u16)>,
     /// Its firewall, if that closes any port.
-    firewall: Option<Arc<InputFilter>>,
+    firewall: Option<Arc<Firewall>>,
     probes: ProbeReport,
     /// The last stage of the encryption of all traffic that it has confirmed.
     encryption: Option<EncryptionReport>,
@@ -434,9 +434,9 @@ impl LiveState {
         });
     }
 
-    pub(crate) fn set_firewall(&self, session: &Session, filter: InputFilter) {
+    pub(crate) fn set_firewall(&self, session: &Session, filter: Firewall) {
         self.in_session(session, |entry| {
-            entry.firewall = (filter != InputFilter::default()).then(|| Arc::new(filter));
+            entry.firewall = (filter != Firewall::default()).then(|| Arc::new(filter));
             false
         });
     }

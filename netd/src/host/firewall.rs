@@ -23,7 +23,7 @@ use super::probe::FILTER_TABLE;
 use crate::kernel::socket::receive;
 use crate::names::TABLE;
 
-pub use crate::kernel::nft_dump::input::{has_legacy_filter, input_filter};
+pub use crate::kernel::nft_dump::input::{has_legacy_filter, input_filters};
 pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
 
 /// The name prefix of skep's interfaces in the host namespace.

@@ -339,9 +339,11 @@ impl Generator {
                 (draw.id(), crate::assignment::TaskData { mounts, is_leased })
             }),
             firewall: self.option(|draw| {
-                let mut filter = crate::firewall::InputFilter::default();
-                filter.udp.blocked = crate::firewall::PortSet::of([(1, draw.0.random())]);
-                filter
+                let mut firewall = crate::firewall::Firewall::default();
+                firewall.ipv4.udp.blocked = crate::firewall::PortSet::of([(1, draw.0.random())]);
+                firewall.ipv6.tcp.blocked = crate::firewall::PortSet::of([(1, draw.0.random())]);
+                firewall.is_ipv6_only = draw.0.random();
+                firewall
             }),
         }
     }

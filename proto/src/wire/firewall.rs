@@ -1,7 +1,7 @@
 //! Wire conversions for the firewall of a node.
 
 use super::{WireError, number};
-use crate::firewall::{ClosedPorts, FirewallProgram, InputFilter, PortSet};
+use crate::firewall::{ClosedPorts, Firewall, FirewallProgram, InputFilter, PortSet};
 use crate::wire;
 
 fn write_ports(ports: &PortSet) -> Vec<wire::PortRange> {
@@ -41,6 +41,7 @@ impl From<&InputFilter> for wire::InputFilter {
             FirewallProgram::Ufw => (wire::FirewallProgram::Ufw, ""),
             FirewallProgram::Firewalld => (wire::FirewallProgram::Firewalld, ""),
             FirewallProgram::Iptables => (wire::FirewallProgram::Iptables, ""),
+            FirewallProgram::Ip6tables => (wire::FirewallProgram::Ip6tables, ""),
             FirewallProgram::Nftables(chain) => (wire::FirewallProgram::Nftables, chain.as_str()),
         };
         Self {
@@ -64,6 +65,7 @@ impl TryFrom<wire::InputFilter> for InputFilter {
             wire::FirewallProgram::Iptables | wire::FirewallProgram::Unspecified => {
                 FirewallProgram::Iptables
             }
+            wire::FirewallProgram::Ip6tables => FirewallProgram::Ip6tables,
             wire::FirewallProgram::Nftables => {
                 FirewallProgram::Nftables(from.chain.replace(is_special, "_"))
             }
@@ -72,6 +74,28 @@ impl TryFrom<wire::InputFilter> for InputFilter {
             program,
             tcp: read(from.tcp)?,
             udp: read(from.udp)?,
+        })
+    }
+}
+
+impl From<&Firewall> for wire::Firewall {
+    fn from(firewall: &Firewall) -> Self {
+        Self {
+            ipv4: Some((&firewall.ipv4).into()),
+            ipv6: Some((&firewall.ipv6).into()),
+            ipv6_only: firewall.is_ipv6_only,
+        }
+    }
+}
+
+impl TryFrom<wire::Firewall> for Firewall {
+    type Error = WireError;
+
+    fn try_from(from: wire::Firewall) -> Result<Self, WireError> {
+        Ok(Self {
+            ipv4: from.ipv4.unwrap_or_default().try_into()?,
+            ipv6: from.ipv6.unwrap_or_default().try_into()?,
+            is_ipv6_only: from.ipv6_only,
         })
     }
 }

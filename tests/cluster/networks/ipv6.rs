@@ -1,5 +1,6 @@
 //! IPv6 egress on nodes that also have IPv4.
 
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use skep_harness::cluster::{Cluster, node, pause};
@@ -83,6 +84,39 @@ fn tasks_containers_and_builds_use_the_ipv6_of_a_dual_stack_node() {
         let status = cluster.skep_output(ON, "status").out;
         status.contains("blocks IPv6 egress")
     });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_port_that_only_the_ipv6_rules_close_is_named_with_the_command_that_opens_it() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let address = SocketAddr::from((ipv6::advertise(&cluster, 1)[0], 8080));
+    let connects = || {
+        let connect = || TcpStream::connect_timeout(&address, Duration::from_secs(2)).is_ok();
+        cluster.lab.in_network("outside", connect).unwrap()
+    };
+    let create = |name: &str, port: u16| {
+        let line = format!(
+            "service create --name {name} --update-monitor 100ms --publish {port}:80 skep/hello"
+        );
+        cluster.skep_output(ON, &line).err
+    };
+    create("web", 8080);
+    cluster.until("an IPv6 client connects", connects);
+
+    let rules = "nft 'table ip6 own { chain input { type filter hook input priority 0; policy drop;
+        iif lo accept; meta l4proto ipv6-icmp accept; tcp dport 22 accept; }; }'";
+    cluster.shell(ON, rules);
+    assert!(!connects());
+    let open = "nft insert rule ip6 own input tcp dport 8080 accept";
+    let is_named = || cluster.skep_output(ON, "status").out.contains(open);
+    cluster.until("the port is a problem", is_named);
+    cluster.shell(ON, open);
+    assert!(connects());
+    cluster.until("the problem is gone", || !is_named());
+
+    let warned = create("shop", 8081);
+    assert!(warned.contains("8081/tcp (IPv6) of shop"), "{warned}");
 }
 
 /// Installs and enables Debian's ufw in the node's own mount namespace.

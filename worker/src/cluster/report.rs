@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::assignment::{Report, TaskData};
-use skep_proto::firewall::InputFilter;
+use skep_proto::firewall::Firewall;
 use skep_proto::host_problem::{HostProblem, HostProblems};
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::image::Digest;
@@ -43,8 +43,8 @@ struct Inner {
     labels: Option<BTreeMap<String, String>>,
     taken_ports: Vec<(Protocol, u16)>,
     taken_sent: Vec<(Protocol, u16)>,
-    firewall: InputFilter,
-    firewall_sent: InputFilter,
+    firewall: Firewall,
+    firewall_sent: Firewall,
     /// `None` until the network has been checked.
     health: Option<NetworkHealth>,
     health_sent: Option<NetworkHealth>,
@@ -216,7 +216,7 @@ impl Outbox {
     }
 
     /// Sets the ports that this node's firewall closes.
-    pub(crate) fn set_firewall(&self, filter: InputFilter) {
+    pub(crate) fn set_firewall(&self, filter: Firewall) {
         if std::mem::replace(&mut self.inner().firewall, filter.clone()) != filter {
             self.changed.notify_one();
         }
@@ -267,7 +267,7 @@ impl Outbox {
         inner.images = images.clone();
         inner.images_sent = Some(images);
         inner.taken_sent.clear();
-        inner.firewall_sent = InputFilter::default();
+        inner.firewall_sent = Firewall::default();
         inner.health_sent = None;
         drop(inner);
         self.changed.notify_one();

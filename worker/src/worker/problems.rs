@@ -12,7 +12,7 @@ impl Worker {
     }
 
     /// Tells managers which ports this machine's firewall closes.
-    pub fn set_firewall(&self, filter: skep_proto::firewall::InputFilter) {
+    pub fn set_firewall(&self, filter: skep_proto::firewall::Firewall) {
         self.outbox.set_firewall(filter);
     }
 

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
-use skep_proto::firewall::{FirewallProgram, InputFilter, PortSet};
+use skep_proto::firewall::{Firewall, FirewallProgram, InputFilter, PortSet};
 use skep_proto::ids::{NodeId, TokenId};
 use skep_proto::level::MINIMUM;
+use skep_proto::node::Node;
 use skep_proto::spec::{PortSpec, Protocol, PublishMode};
 
 use super::world::{World, spec};
 use super::{Case, DAY_MS, case, put_token};
 use crate::plan::firewall;
+use crate::plan::routes::dns::ADDRESS_LABEL;
 use crate::state::Change;
 
 fn publish(world: &mut World, name: &str, port: u16) {
@@ -26,14 +28,22 @@ fn publish(world: &mut World, name: &str, port: u16) {
     world.run(2);
 }
 
-fn enable_ufw(world: &mut World) {
+fn blocking(program: FirewallProgram, ports: PortSet) -> InputFilter {
     let mut filter = InputFilter {
-        program: FirewallProgram::Ufw,
+        program,
         ..InputFilter::default()
     };
-    filter.tcp.blocked = PortSet::of([(5000, 6000)]);
-    filter.tcp.restricted = filter.tcp.blocked.clone();
-    world.facts.firewalls = [(NodeId::new(1), Arc::new(filter))].into();
+    filter.tcp.restricted = ports.clone();
+    filter.tcp.blocked = ports;
+    filter
+}
+
+fn enable_ufw(world: &mut World) {
+    let firewall = Firewall {
+        ipv4: blocking(FirewallProgram::Ufw, PortSet::of([(5000, 6000)])),
+        ..Firewall::default()
+    };
+    world.facts.firewalls = [(NodeId::new(1), Arc::new(firewall))].into();
 }
 
 /// Publishes a port, and then has the leader raise the cluster's level.
@@ -102,4 +112,45 @@ fn an_upgrade_leaves_only_its_own_ports_open_until_a_user_closes_them() {
     world.tick();
     assert_eq!(world.names(), ["port-blocked"]);
     assert_eq!(warnings(&world, "old").len(), 1);
+}
+
+#[test]
+fn a_port_that_is_closed_to_ipv6_is_blocked_where_visitors_are_meant_to_use_that() {
+    let [some, all] = [PortSet::of([(23, u16::MAX)]), PortSet::all()];
+    let both = Some("203.0.113.1,2001:db8::1");
+    for (closed, label, is_private, is_ipv6_only, is_blocked) in [
+        (&some, None, false, false, true),
+        (&some, Some("203.0.113.1"), false, false, false),
+        (&some, both, true, false, false),
+        (&all, None, false, false, false),
+        (&all, both, false, false, true),
+        (&all, None, true, true, true),
+    ] {
+        let mut world = World::new();
+        publish(&mut world, "web", 8080);
+        let mut node = Node::clone(world.state.node(NodeId::new(1)).unwrap());
+        let labels = label.map(|label| (ADDRESS_LABEL.to_owned(), label.to_owned()));
+        node.spec.labels.extend(labels);
+        world.change(Change::PutNode(Arc::new(node)));
+        let mut firewall = Firewall {
+            ipv6: blocking(FirewallProgram::Ip6tables, closed.clone()),
+            is_ipv6_only,
+            ..Firewall::default()
+        };
+        firewall.ipv4.tcp.restricted = PortSet::of(is_private.then_some((8080, 8080)));
+        world.facts.firewalls = [(NodeId::new(1), Arc::new(firewall))].into();
+        world.tick();
+
+        let case = format!("{closed:?} {label:?} {is_private} {is_ipv6_only}");
+        let spec = &world.service("web").spec;
+        let warnings = firewall::warnings(&world.state, &world.facts.firewalls, spec);
+        let warning = "the firewall of node-1 blocks 8080/tcp (IPv6) of web; to open that, run there: \
+                       ip6tables -I INPUT -p tcp --dport 8080 -j ACCEPT";
+        assert_eq!(
+            warnings,
+            Vec::from_iter(is_blocked.then_some(warning)),
+            "{case}"
+        );
+        assert_eq!(world.names() == ["port-blocked"], is_blocked, "{case}");
+    }
 }

@@ -48,26 +48,20 @@ pub(super) fn is_filter(chain: &Object, family: Family) -> bool {
         && (drops_by_policy(chain) || number(chain.get(&[6])).is_some_and(|rules| rules > 0))
 }
 
-/// Returns the ports that the nftables rules of this network namespace close to IPv4 clients. If `is_ipv6_only`, the
-/// blocked ports are those for IPv6 clients.
+/// Returns the ports that the nftables rules of this network namespace close to IPv4 clients, and to IPv6 clients.
 ///
 /// # Errors
 /// Fails if the rules cannot be read.
-pub fn input_filter(is_ipv6_only: bool) -> io::Result<InputFilter> {
+pub fn input_filters() -> io::Result<[InputFilter; 2]> {
     let socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
 
     let chains = dump(&socket, GET_CHAIN, ANY_FAMILY, &[])?;
-    let mut filter = filter_of(&socket, &chains, Family::Ip)?;
-    // The restricted ports stay: only IPv4 clients, as on a private network, can get past the input rules.
-    if is_ipv6_only {
-        let ipv6 = filter_of(&socket, &chains, Family::Ip6)?;
-        filter.program = ipv6.program;
-        filter.tcp.blocked = ipv6.tcp.blocked;
-        filter.udp.blocked = ipv6.udp.blocked;
-    }
-    Ok(filter)
+    Ok([
+        filter_of(&socket, &chains, Family::Ip)?,
+        filter_of(&socket, &chains, Family::Ip6)?,
+    ])
 }
 
 fn filter_of(socket: &Socket, chains: &[Object], family: Family) -> io::Result<InputFilter> {
@@ -98,11 +92,13 @@ fn filter_of(socket: &Socket, chains: &[Object], family: Family) -> io::Result<I
 
 fn program(base: &Object, chains: &[Object]) -> FirewallProgram {
     let [table, name] = [1, 3].map(|kind| base.text(kind));
-    let has_ufw = || chains.iter().any(|chain| chain.text(3) == "ufw-user-input");
+    let has = |name| chains.iter().any(|chain| chain.text(3) == name);
     match (table.as_str(), name.as_str(), base.family.1) {
         ("firewalld", ..) => FirewallProgram::Firewalld,
-        ("filter", "INPUT", Family::Ip | Family::Ip6) if has_ufw() => FirewallProgram::Ufw,
+        ("filter", "INPUT", Family::Ip) if has("ufw-user-input") => FirewallProgram::Ufw,
+        ("filter", "INPUT", Family::Ip6) if has("ufw6-user-input") => FirewallProgram::Ufw,
         ("filter", "INPUT", Family::Ip) => FirewallProgram::Iptables,
+        ("filter", "INPUT", Family::Ip6) => FirewallProgram::Ip6tables,
         (.., Family::Ip) => FirewallProgram::Nftables(format!("ip {table} {name}")),
         (.., Family::Ip6) => FirewallProgram::Nftables(format!("ip6 {table} {name}")),
         _ => FirewallProgram::Nftables(format!("inet {table} {name}")),
@@ -432,7 +428,7 @@ mod tests {
     use super::*;
 
     /// Returns for the TCP ports 1 to 6 whether the rules of an input chain block, restrict or open them.
-    fn verdicts(family: &str, is_ipv6_only: bool, rules: &str) -> String {
+    fn verdicts(family: &str, is_ipv6: bool, rules: &str) -> String {
         let ruleset = format!(
             "table {family} fw {{
                  chain web {{ tcp dport 2 accept; }}
@@ -442,7 +438,7 @@ mod tests {
         let read = move || {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
             assert!(Command::new("nft").arg(ruleset).status().unwrap().success());
-            input_filter(is_ipv6_only).unwrap().tcp
+            input_filters().unwrap()[usize::from(is_ipv6)].tcp.clone()
         };
         let closed = std::thread::spawn(read).join().unwrap();
         let letter = |port| match (
@@ -501,18 +497,19 @@ mod tests {
     }
 
     #[test]
-    fn the_ipv6_rules_block_the_ports_of_a_node_without_ipv4() {
+    fn each_ip_version_has_its_own_rules() {
         let by_version =
             "policy drop; meta nfproto ipv6 tcp dport 1 accept; meta nfproto ipv4 jump web";
-        for (family, is_ipv6_only, rules, expected) in [
+        for (family, is_ipv6, rules, expected) in [
             ("ip6", false, "policy drop; jump web", "......"),
             ("ip6", true, "policy drop; jump web", "b.bbbb"),
             ("ip6", true, "ip6 nexthdr tcp drop", "bbbbbb"),
-            ("ip", true, "policy drop; jump web", "r.rrrr"),
-            ("inet", true, by_version, "rbbbbb"),
+            ("ip", true, "policy drop; jump web", "......"),
+            ("inet", true, by_version, ".bbbbb"),
+            ("inet", false, by_version, "b.bbbb"),
         ] {
             assert_eq!(
-                verdicts(family, is_ipv6_only, rules),
+                verdicts(family, is_ipv6, rules),
                 expected,
                 "{family} {rules}"
             );
