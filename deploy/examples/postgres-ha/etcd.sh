@@ -23,7 +23,8 @@ if [ ! -d /data/member ] && members=$(member list 2>/dev/null); then
   done
 fi
 
-exec etcd --data-dir /data --auto-compaction-retention 1h \
+# With --pre-vote, a member that was cut off returns without an election.
+exec etcd --data-dir /data --enable-v2 --pre-vote \
   --listen-client-urls http://0.0.0.0:2379 --advertise-client-urls "$client_url" \
   --listen-peer-urls http://0.0.0.0:2380 --initial-advertise-peer-urls "$peer_url" \
   --initial-cluster-state "$state" \

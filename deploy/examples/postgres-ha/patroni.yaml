@@ -1,6 +1,7 @@
 scope: postgres
 
-etcd3:
+# Not `etcd3`: with it, a former primary can overwrite the leader key when its node returns (Patroni before 3.0.3).
+etcd:
   # The service's VIP. Patroni caches addresses for ten minutes, and those of single members change with each update.
   host: etcd:2379
   use_proxies: true
