@@ -64,7 +64,7 @@ impl Bench {
 
         bench.skep("network create net")?;
         bench.skep("node update --availability pause node-3")?;
-        let flags = "--constraint node.role==worker --mount source=rows,target=/rows --backup-max-pause 1m --stop-grace-period 5m";
+        let flags = "--constraint node.role==worker --mount source=rows,target=/rows --stop-grace-period 5m";
         bench.create("db", flags, SERVER)?;
         bench.skep("node update --availability active node-3")?;
         let scale = gigabytes * SCALE_PER_GB;

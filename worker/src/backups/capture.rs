@@ -32,6 +32,8 @@ const FREEZE_POLL: Duration = Duration::from_micros(500);
 
 /// With more changed entries than this, another pass before the freeze shortens the pause.
 const MAX_BACKLOG: usize = 64;
+/// After a longer pass, so much has been written to large files that another one does too.
+const SHORT_PASS: Duration = Duration::from_millis(100);
 /// A service may change its files as fast as they are copied.
 const MAX_PASSES: usize = 4;
 /// Each one delays the service's requests.
@@ -208,19 +210,23 @@ impl Staging {
         let is_wanted = || capture.check_wanted();
         let mut freezes = 0;
         let mut leased_freezes = 0;
+        let mut has_missed_writes = false;
         loop {
             // After a long pass, much has changed again.
             for pass in 0..MAX_PASSES {
-                let is_long = self.catch_up(sources, &is_wanted)? >= capture.max_pause / 2;
+                let took = self.catch_up(sources, &is_wanted)?;
                 let mut mirrors = self.mirrors.values_mut();
-                if pass == 0 && is_long {
+                let can_gain = |mirror: &mut Mirror| {
+                    mirror.backlog() > MAX_BACKLOG || took >= SHORT_PASS && mirror.follows_writes()
+                };
+                if pass == 0 && took >= capture.max_pause / 2 {
                     // After a moment's freeze, the next pass is the last to read the files that are only held open.
                     let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
                     if freeze.wait().is_ok() {
                         self.note_freeze(sources);
                     }
                     freeze.end();
-                } else if !mirrors.any(|mirror| mirror.backlog() > MAX_BACKLOG) {
+                } else if !mirrors.any(can_gain) {
                     break;
                 }
             }
@@ -235,7 +241,15 @@ impl Staging {
             let pause = freeze.end();
 
             match copied {
-                Ok(()) => return Ok(pause),
+                Ok(()) if self.verify(sources, &is_wanted)? => return Ok(pause),
+                Ok(()) => {
+                    if std::mem::replace(&mut has_missed_writes, true) {
+                        self.mirrors
+                            .values_mut()
+                            .for_each(Mirror::compare_whole_files);
+                    }
+                    continue;
+                }
                 Err(error) if error.kind() == io::ErrorKind::TimedOut => freezes += 1,
                 // Only a service that runs can give its lease up.
                 Err(error)
@@ -319,14 +333,40 @@ impl Staging {
         writers: Writers,
         interrupt: &Interrupt<'_>,
     ) -> io::Result<()> {
-        for source in sources {
+        self.each_mirror(sources, interrupt, |mirror, source, step| {
             let copy = source.copy();
             let (directory, name) = copy
                 .parent()
                 .zip(copy.file_name())
                 .ok_or(io::ErrorKind::InvalidInput)?;
-            let mut mirror = std::mem::take(self.mirror(source));
+            mirror.update(&source.path, directory, name, writers, step)
+        })
+    }
 
+    /// Whether the frozen pass has missed no write.
+    fn verify(
+        &mut self,
+        sources: &[Source],
+        interrupt: &Interrupt<'_>,
+    ) -> Result<bool, BackupError> {
+        let mut is_sound = true;
+        let verified = self.each_mirror(sources, interrupt, |mirror, _, step| {
+            is_sound &= mirror.verify(step)?;
+            Ok(())
+        });
+        verified.map_err(|error| self.failure(sources, &error))?;
+        Ok(is_sound)
+    }
+
+    /// Does some work on each mirror. Its steps let the others follow the changes meanwhile.
+    fn each_mirror(
+        &mut self,
+        sources: &[Source],
+        interrupt: &Interrupt<'_>,
+        mut work: impl FnMut(&mut Mirror, &Source, &Interrupt<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        for source in sources {
+            let mut mirror = std::mem::take(self.mirror(source));
             let others = RefCell::new(&mut self.mirrors);
             let step = || {
                 others
@@ -335,9 +375,9 @@ impl Staging {
                     .for_each(Mirror::follow_changes);
                 interrupt()
             };
-            let updated = mirror.update(&source.path, directory, name, writers, &step);
+            let done = work(&mut mirror, source, &step);
             *self.mirror(source) = mirror;
-            updated.map_err(|error| skep_fs::error_at(Path::new(&source.name), &error))?;
+            done.map_err(|error| skep_fs::error_at(Path::new(&source.name), &error))?;
         }
         Ok(())
     }

@@ -5,9 +5,11 @@
 
 mod differences;
 mod fanotify;
+mod large_files;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod write_trace;
 
 use std::collections::HashMap;
 use std::ffi::{OsStr, OsString};
@@ -29,6 +31,7 @@ use super::is_copied;
 use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
 use super::parallel::THREADS;
+use large_files::LargeFiles;
 use tracker::{Changes, Tracker};
 
 /// Replaced clones that stay open. The limit keeps descriptors free for the rest of the daemon.
@@ -57,6 +60,7 @@ pub(crate) struct Mirror {
     /// Whether the copy can share extents with the source.
     pub(crate) clones: bool,
     tracker: Option<Tracker>,
+    large_files: LargeFiles,
     broken_leases: BrokenLeases,
     /// What the last pass has found.
     open_files: OpenFiles,
@@ -104,8 +108,9 @@ pub(crate) fn open_tree(path: &Path) -> io::Result<Node> {
 }
 
 impl Mirror {
-    /// Lets the passes after the next visit only what has changed, if the kernel can tell.
+    /// Lets the passes after the next visit only what has changed, if the kernel can tell. The last needs [`Self::verify`].
     pub(crate) fn track(&mut self, source: &Path) {
+        self.large_files.is_on = true;
         // Opening a FIFO would block.
         let started = source.is_dir().then(|| Tracker::start(source)).transpose();
         self.tracker = started.unwrap_or_else(|error| {
@@ -117,9 +122,34 @@ impl Mirror {
     /// Frees what only the passes of one capture need.
     pub(crate) fn finish(&mut self) {
         self.tracker = None;
+        for path in std::mem::take(&mut self.large_files).take_unverified() {
+            self.stamps.remove(&path);
+        }
         self.broken_leases = BrokenLeases::default();
         self.open_files = OpenFiles::default();
         self.release();
+    }
+
+    /// Whether the last pass has missed no write. If it has, the next does not repeat that. The containers may run again.
+    pub(crate) fn verify(&mut self, interrupt: &Interrupt<'_>) -> io::Result<bool> {
+        let failed = self.large_files.verify(interrupt)?;
+        for path in &failed {
+            self.stamps.remove(path);
+            if let Some(tracker) = &mut self.tracker {
+                tracker.revisit(path);
+            }
+        }
+        Ok(failed.is_empty())
+    }
+
+    /// Has all later passes compare whole files, so that they need no verification.
+    pub(crate) fn compare_whole_files(&mut self) {
+        self.large_files.is_on = false;
+    }
+
+    /// Whether a pass takes less time the sooner it follows the last, although it visits the same files.
+    pub(crate) fn follows_writes(&self) -> bool {
+        self.large_files.follows_any()
     }
 
     /// Notes that all containers which can write to the source are frozen.
@@ -164,6 +194,7 @@ impl Mirror {
         if let Some(tracker) = &mut self.tracker {
             tracker.step();
         }
+        self.large_files.drain();
     }
 
     /// Returns how many entries are known to have changed since the last pass began.
@@ -290,6 +321,7 @@ struct Pass<'a> {
 impl<'a> Pass<'a> {
     fn visit(&mut self, node: &Node, visit: Visit<'_>) -> io::Result<()> {
         (self.interrupt)()?;
+        self.mirror.large_files.drain();
         if is_left_out(node) {
             return Ok(());
         }
@@ -436,17 +468,32 @@ impl<'a> Pass<'a> {
         self.mirror.clones =
             self.mirror.clones && rustix::fs::ioctl_ficlone(&copy, &source).is_ok();
         if !self.mirror.clones {
-            let threads = match self.writers {
-                Writers::Running => 1,
-                Writers::Frozen => *THREADS,
-            };
-            differences::update(&source, &copy, threads, &mut || {
-                self.mirror.follow_changes();
-                (self.interrupt)()
-            })?;
+            self.update_content(node, &source, &copy)?;
         }
         copy_attributes(&source, &copy)?;
         Ok(is_proven)
+    }
+
+    fn update_content(&mut self, node: &Node, source: &File, copy: &File) -> io::Result<()> {
+        let is_running = self.writers == Writers::Running;
+        let may_follow = is_running && !self.open_files.had_unseen_writer(&node.about);
+        let large_files = &mut self.mirror.large_files;
+        let ranges = large_files.begin_update(&node.path, [source, copy], may_follow)?;
+
+        let mut step = || {
+            self.mirror.follow_changes();
+            (self.interrupt)()
+        };
+        let updated = match &ranges {
+            Some(ranges) => differences::patch(source, copy, ranges, &mut step),
+            None if is_running => differences::update(source, copy, 1, &mut step),
+            None => differences::update(source, copy, *THREADS, &mut step),
+        };
+        if updated.is_err() {
+            let large_files = &mut self.mirror.large_files;
+            large_files.put_back(&node.path, ranges.as_deref());
+        }
+        updated
     }
 }
 

@@ -1,5 +1,6 @@
 //! Compares a file with its copy, and writes the pages that differ. Blocks.
 
+use std::cell::RefCell;
 use std::fs::File;
 use std::io;
 use std::ops::Range;
@@ -71,6 +72,23 @@ pub(super) fn check_equal(source: &File, copy: &File, step: &mut Step<'_>) -> io
     compare(source, copy, 0..size, step, &|_, _, _| Err(differs())).map(drop)
 }
 
+/// Returns the offsets of the pages that differ, as far as both files reach.
+pub(super) fn pages(source: &File, copy: &File, step: &mut Step<'_>) -> io::Result<Vec<u64>> {
+    let found = RefCell::new(Vec::new());
+    let note = |offset: u64, wanted: &[u8], present: &[u8]| {
+        let pages = (offset..)
+            .step_by(PAGE)
+            .zip(wanted.chunks(PAGE).zip(present.chunks(PAGE)));
+        let different = pages.filter(|(_, (wanted, present))| wanted != present);
+        found
+            .borrow_mut()
+            .extend(different.map(|(offset, _)| offset));
+        Ok(())
+    };
+    compare(source, copy, 0..copy.metadata()?.len(), step, &note)?;
+    Ok(found.into_inner())
+}
+
 /// Writes only the pages that differ, because the disk has to write each one that is touched.
 fn write_pages(copy: &File, offset: u64, wanted: &[u8], present: &[u8]) -> io::Result<()> {
     let pages = wanted.chunks(PAGE).zip(present.chunks(PAGE));
@@ -86,6 +104,30 @@ fn write_pages(copy: &File, offset: u64, wanted: &[u8], present: &[u8]) -> io::R
     Ok(())
 }
 
+/// Gives `copy` the size of `source`, and returns it.
+fn resize(source: &File, copy: &File) -> io::Result<u64> {
+    let size = source.metadata()?.len();
+    if copy.metadata()?.len() != size {
+        copy.set_len(size)?;
+    }
+    Ok(size)
+}
+
+/// Makes `copy` equal to `source`, from which it differs only in `ranges` and in its size.
+pub(super) fn patch(
+    source: &File,
+    copy: &File,
+    ranges: &[Range<u64>],
+    step: &mut Step<'_>,
+) -> io::Result<()> {
+    let size = resize(source, copy)?;
+    let write = |offset, wanted: &[u8], present: &[u8]| write_pages(copy, offset, wanted, present);
+    for range in ranges.iter().filter(|range| range.start < size) {
+        compare(source, copy, range.start..range.end.min(size), step, &write)?;
+    }
+    Ok(())
+}
+
 /// Makes `copy` equal to `source`, on up to so many threads. Only the calling one takes `step`.
 pub(super) fn update(
     source: &File,
@@ -93,11 +135,7 @@ pub(super) fn update(
     threads: u64,
     step: &mut Step<'_>,
 ) -> io::Result<()> {
-    let size = source.metadata()?.len();
-    if copy.metadata()?.len() != size {
-        copy.set_len(size)?;
-    }
-
+    let size = resize(source, copy)?;
     let next = AtomicU64::new(0);
     let work = |step: &mut Step<'_>| loop {
         let start = next.fetch_add(STRIPE, Ordering::Relaxed);

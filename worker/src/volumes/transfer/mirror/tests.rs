@@ -287,6 +287,7 @@ fn capture(mirror: &mut Mirror, source: &Path, staging: &Path) {
     update(mirror, source, staging, Writers::Running).unwrap();
     mirror.note_freeze();
     update(mirror, source, staging, Writers::Frozen).unwrap();
+    assert!(mirror.verify(&|| Ok(())).unwrap());
     mirror.finish();
     mirror.is_capture = true;
     assert_eq!(describe(&staging.join("copy")), describe(source));
@@ -388,5 +389,114 @@ fn several_threads_copy_the_changes_of_a_large_file_with_holes() {
                 .unwrap()
         });
         assert_eq!(wanted, present, "{offset}");
+    }
+}
+
+/// A mirror that has made one pass over a large file on ext4.
+struct LargeFile {
+    directories: [tempfile::TempDir; 2],
+    mirror: Mirror,
+    writer: File,
+}
+
+impl LargeFile {
+    const SIZE: u64 = 40 << 20;
+
+    fn new() -> Option<Self> {
+        let directories = directories();
+        let path = directories[0].path().join("file");
+        fs::write(&path, vec![7; Self::SIZE.try_into().unwrap()]).unwrap();
+        let mut mirror = Mirror::default();
+        mirror.track(directories[0].path());
+        let mut large = Self {
+            writer: File::options().write(true).open(path).unwrap(),
+            directories,
+            mirror,
+        };
+        large.pass(Writers::Running, &|| Ok(())).unwrap();
+
+        let script = "test $(stat -f -c %T .) = ext2/ext3 && grep -qw tracefs /proc/filesystems";
+        let mut check = std::process::Command::new("sh");
+        let check = check
+            .args(["-c", script])
+            .current_dir(&large.directories[0]);
+        if !check.status().unwrap().success() {
+            println!("SKIPPED the trace of writes: it needs ext4 and tracefs");
+            return None;
+        }
+        assert!(large.mirror.follows_writes());
+        Some(large)
+    }
+
+    fn pass(&mut self, writers: Writers, interrupt: &Interrupt<'_>) -> io::Result<()> {
+        let [source, staging] = self.directories.each_ref().map(tempfile::TempDir::path);
+        self.mirror
+            .update(source, staging, "copy".as_ref(), writers, interrupt)
+    }
+
+    fn is_equal(&self) -> bool {
+        let [source, staging] = self.directories.each_ref().map(tempfile::TempDir::path);
+        fs::read(source.join("file")).unwrap() == fs::read(staging.join("copy/file")).unwrap()
+    }
+}
+
+#[test]
+fn a_frozen_pass_compares_only_what_was_written_to_a_large_file() {
+    let Some(mut large) = LargeFile::new() else {
+        return;
+    };
+    let size = LargeFile::SIZE;
+    for offset in [0, 4090, 20 << 20, size + 5] {
+        large.writer.write_all_at(b"rows and more", offset).unwrap();
+    }
+    large.writer.set_len(size - 5000).unwrap();
+    large.writer.set_len(size + 9000).unwrap();
+    shell(
+        large.directories[0].path(),
+        "fallocate -p -o 1000000 -l 20000 file",
+    );
+
+    let steps = Cell::new(4_u32);
+    let interrupt = || {
+        steps.set(steps.get().checked_sub(1).ok_or(io::ErrorKind::TimedOut)?);
+        Ok(())
+    };
+    assert!(large.pass(Writers::Frozen, &interrupt).is_err());
+    let steps = Cell::new(0);
+    let count = || {
+        steps.update(|steps| steps + 1);
+        Ok(())
+    };
+    large.pass(Writers::Frozen, &count).unwrap();
+    assert!(large.is_equal());
+    assert!(steps.get() < 16, "{} blocks and entries", steps.get());
+
+    large.writer.write_all_at(b"later", 3 << 20).unwrap();
+    assert!(large.mirror.verify(&|| Ok(())).unwrap());
+}
+
+#[test]
+fn a_write_that_the_trace_misses_fails_the_verification_and_reaches_the_next_copy() {
+    for is_verified in [true, false] {
+        let Some(mut large) = LargeFile::new() else {
+            return;
+        };
+        let direct = "dd if=/dev/zero of=file bs=4k seek=9 count=1 oflag=direct conv=notrunc";
+        shell(large.directories[0].path(), direct);
+        // The pass after this one proves the file's stamp.
+        hashes::next_tick();
+        large.mirror.note_freeze();
+        large.pass(Writers::Running, &|| Ok(())).unwrap();
+        large.pass(Writers::Frozen, &|| Ok(())).unwrap();
+        assert!(!large.is_equal());
+
+        if is_verified {
+            assert!(!large.mirror.verify(&|| Ok(())).unwrap());
+        } else {
+            large.mirror.finish();
+        }
+        large.pass(Writers::Frozen, &|| Ok(())).unwrap();
+        assert!(large.is_equal());
+        assert!(large.mirror.verify(&|| Ok(())).unwrap());
     }
 }

@@ -1,0 +1,151 @@
+//! Has the kernel report which bytes of files on ext4 are written; see its `Documentation/trace/ftrace.rst`.
+//!
+//! Writes to a mapping and direct I/O cause no event.
+
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::PathBuf;
+
+use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
+use skep_fs::walk::by_descriptor;
+
+/// A write has one event before its bytes change, and one after. The last event stands for truncation and for holes.
+const EVENTS: &str = "ext4:ext4_write_begin ext4:ext4_da_write_begin ext4:ext4_write_end ext4:ext4_da_write_end \
+                      ext4:ext4_journalled_write_end ext4:ext4_es_remove_extent";
+/// For each processor. It holds the events of about 40,000 writes.
+const BUFFER_KIB: &str = "4096";
+/// The kernel formats at most a page at a time, and returns whole lines if that fits.
+const MAX_READ: usize = 64 << 10;
+/// A read of the pipe that returns less has emptied it. A full one returns at least a page, less a line.
+const SHORT_READ: usize = 2048;
+
+/// The device and the inode.
+pub(super) type Inode = (u64, u64);
+
+/// What an event says of a file.
+#[derive(PartialEq, Eq, Debug)]
+pub(super) enum Touched {
+    Bytes(Range<u64>),
+    /// In blocks of the file system.
+    Blocks(Range<u64>),
+}
+
+/// A trace instance of its own, in a mount that no other program sees.
+#[derive(Debug)]
+pub(super) struct WriteTrace {
+    pipe: File,
+    text: Vec<u8>,
+    /// Closing it ends the trace and frees its buffers, also if the daemon is killed.
+    _buffers: File,
+    /// Comes last, because the kernel removes no instance with an open file.
+    _instance: Instance,
+}
+
+#[derive(Debug)]
+struct Instance {
+    path: PathBuf,
+    _mount: OwnedFd,
+}
+
+impl Drop for Instance {
+    fn drop(&mut self) {
+        if let Err(error) = fs::remove_dir(&self.path) {
+            tracing::debug!(%error, "an idle trace instance stays");
+        }
+    }
+}
+
+impl WriteTrace {
+    /// Takes over an instance of that name, which a killed daemon has left.
+    pub(super) fn start(name: &str) -> io::Result<Self> {
+        let context = fsopen("tracefs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        fsconfig_create(&context)?;
+        let flags = FsMountFlags::FSMOUNT_CLOEXEC;
+        let mount = fsmount(&context, flags, MountAttrFlags::empty())?;
+        let path = by_descriptor(&mount).join("instances").join(name);
+        fs::create_dir_all(&path)?;
+        let instance = Instance {
+            path,
+            _mount: mount,
+        };
+
+        let file = |name| instance.path.join(name);
+        let buffers = File::options().write(true).open(file("free_buffer"))?;
+        for (name, value) in [
+            ("options/disable_on_free", "1"),
+            // That would start each line with a name that the writer has chosen.
+            ("options/context-info", "0"),
+            ("buffer_size_kb", BUFFER_KIB),
+            ("set_event", EVENTS),
+            ("tracing_on", "1"),
+        ] {
+            fs::write(file(name), value)?;
+        }
+        let mut options = File::options();
+        options.read(true).custom_flags(libc::O_NONBLOCK);
+        Ok(Self {
+            pipe: options.open(file("trace_pipe"))?,
+            text: vec![0; MAX_READ],
+            _buffers: buffers,
+            _instance: instance,
+        })
+    }
+
+    /// Reports all events from before this call. Fails if one was lost.
+    pub(super) fn drain(&mut self, listener: &mut dyn FnMut(Inode, Touched)) -> io::Result<()> {
+        loop {
+            let length = match self.pipe.read(&mut self.text) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
+                length => length?,
+            };
+            for line in String::from_utf8_lossy(&self.text[..length]).lines() {
+                let (inode, touched) = parse(line).ok_or(io::ErrorKind::InvalidData)?;
+                listener(inode, touched);
+            }
+            if length < SHORT_READ {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Returns `None` for any other line, such as the one that counts lost events.
+fn parse(line: &str) -> Option<(Inode, Touched)> {
+    let mut words = line.split([' ', ',', '[', '/', ')']).skip(1);
+    let mut number = || words.find_map(|word| word.parse::<u64>().ok());
+    let [major, minor, inode, start, length] =
+        [number()?, number()?, number()?, number()?, number()?];
+    let device = rustix::fs::makedev(major.try_into().ok()?, minor.try_into().ok()?);
+    let range = start..start.checked_add(length)?;
+    let touched = match line.split_once(": dev ")?.0 {
+        "ext4_es_remove_extent" => Touched::Blocks(range),
+        _ => Touched::Bytes(range),
+    };
+    Some(((device, inode), touched))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_lines_of_events_are_parsed() {
+        let inode = (rustix::fs::makedev(254, 1), 12);
+        for (line, expected) in [
+            (
+                "ext4_da_write_begin: dev 254,1 ino 12 pos 8192 len 100 flags 0",
+                Some(Touched::Bytes(8192..8292)),
+            ),
+            (
+                "ext4_es_remove_extent: dev 254,1 ino 12 es [2/5)",
+                Some(Touched::Blocks(2..7)),
+            ),
+            ("CPU:0 [LOST 123 EVENTS]", None),
+        ] {
+            assert_eq!(parse(line), expected.map(|touched| (inode, touched)));
+        }
+    }
+}
