@@ -421,3 +421,33 @@ fn sqlite_on_xfs_leaves_a_full_standby_node_and_fails_over_by_itself() {
     writers.dedup();
     assert_eq!(writers.len(), 2, "{writers:?}");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_large_table_under_writes_on_ext4_is_from_one_instant_in_its_copy() {
+    let files = tempfile::tempdir_in(packages::cache()).unwrap();
+    let cluster = Cluster::up(SKEP, 1, 2);
+    mount_disk(&cluster, files.path(), "node-2", "ext4", "2G");
+    cluster.until("all nodes are up", || cluster.ready() == 3);
+    load_image(&cluster, &programs::postgres());
+    let scene = Scene::new(cluster, &POSTGRES, "--mount source=wal,target=/tmp");
+    let run = |script: &str| {
+        let script = format!("PATH=/usr/lib/postgresql/15/bin:$PATH; export PGHOST=/tmp; {script}");
+        let exec = ["task", "exec", "db", "sh", "-ec", &script];
+        scene.cluster.skep(MANAGER, &exec)
+    };
+
+    // After a checkpoint, the log no longer repairs a page that the copy has missed.
+    run("pgbench -q -i -s 4
+        { pgbench -n -c 2 -T 600 & while psql -c checkpoint; do sleep 0.1; done; } >/dev/null 2>&1 &");
+    for _ in 0..3 {
+        scene.refreshes("node-3");
+    }
+    scene.cluster.lab.kill("node-2").unwrap();
+    scene.status_says("skep volume promote rows");
+    scene.ok("volume promote rows");
+    scene.commits_on("node-3");
+
+    let is_balanced = "select count(*) > 0 and sum(delta) = (select sum(abalance) from pgbench_accounts) from pgbench_history";
+    assert_eq!(run(&format!("psql -Atc '{is_balanced}'")), "t\n");
+}
