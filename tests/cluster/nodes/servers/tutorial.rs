@@ -15,6 +15,24 @@ use crate::manual::page::follow;
 const PAGE: &str = include_str!("../../../../docs/production.md");
 const EXAMPLE: &str = include_str!("../../../../deploy/examples/shop/compose.yaml");
 
+/// The step that the reader takes in the provider's console.
+const POWER_OFF: &str = "# Switch off the server that has the current copy of shop_rows.";
+
+/// Cuts the power of the database's node, and returns a node that is still on.
+fn power_off_database(servers: &Servers) -> &'static str {
+    let copy = "skep volume ls --cluster --format '{{.Status}} {{.Node}}'";
+    let copies = servers.run(CLIENT, copy);
+    let source = copies.lines().find_map(|row| row.strip_prefix("current "));
+    let source = source.unwrap_or_else(|| panic!("no current copy: {copies}"));
+    servers.0.lab.kill(source).unwrap();
+
+    if source == "node-2" {
+        "node-1"
+    } else {
+        "node-2"
+    }
+}
+
 /// Starts a receiver that accepts every message, and returns its URL.
 fn start_webhook(servers: &Servers) -> String {
     let lab = &servers.0.lab;
@@ -52,25 +70,32 @@ fn the_second_tutorial_works_as_it_is_written() {
         std::fs::copy(example.join(name), directory.join(name)).unwrap();
     }
     let preamble = format!(
-        "exec 2>&1; cd {0}; export no_proxy='*'; A=node-1 B=node-2 C=node-3 REPOSITORY={0}/bucket KEY_ID=id SECRET_KEY=key WEBHOOK={1}",
+        "exec 2>&1; cd {0}; export no_proxy='*'; A=node-1 C=node-3 REPOSITORY={0}/bucket KEY_ID=id SECRET_KEY=key WEBHOOK={1}",
         directory.display(),
         start_webhook(&servers)
     );
 
     let is_saved = Cell::new(false);
     let save = |file: &str| {
-        assert_eq!(file, EXAMPLE);
         std::fs::write(directory.join("compose.yaml"), file).unwrap();
+        if is_saved.replace(true) {
+            return;
+        }
+        assert_eq!(file, EXAMPLE);
         for image in &images {
             let load = format!("skep image load -q -i {}", image.display());
             servers.run("node-1", &load);
         }
-        is_saved.set(true);
     };
+    let server_b = Cell::new("node-2");
     follow(PAGE, save, |line| {
+        if line == POWER_OFF {
+            server_b.set(power_off_database(&servers));
+        }
         // A token needs no right for the registry's image, but does for its stand-in.
         let line = line.replace("--stack shop", "--stack shop --allow image=python");
-        servers.attempt(CLIENT, &format!("{preamble}; {line}"))
+        let script = format!("{preamble} B={}; {line}", server_b.get());
+        servers.attempt(CLIENT, &script)
     });
     assert!(is_saved.get(), "the page has no stack file");
 }
