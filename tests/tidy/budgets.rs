@@ -1,4 +1,4 @@
-//! The manual stays within its budget of words, and every page is in the table of contents.
+//! The manual stays within its budget of words, every page is in the table of contents, and the README shows tested output.
 
 use std::fs;
 
@@ -14,9 +14,8 @@ const GENERATED: [&str; 3] = [
     "docs/options.md",
 ];
 
-/// What a user can read in an evening: all pages but those for contributors.
-const MAX_GUIDE_WORDS: usize = 40_000;
-const MAX_INTERNAL_WORDS: usize = 15_000;
+/// One total for the users' and the contributors' pages. A limit for a part would be met by compressing it, or by moving its text.
+const MAX_WORDS: usize = 52_000;
 
 fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap()
@@ -35,16 +34,12 @@ fn the_manual_is_within_its_budget() {
     pages.retain(|page, _| !GENERATED.contains(&page.as_str()));
     pages.insert("README.md".to_owned(), read("README.md"));
 
-    for (is_internal, limit) in [(false, MAX_GUIDE_WORDS), (true, MAX_INTERNAL_WORDS)] {
-        let part = pages
-            .iter()
-            .filter(|(page, _)| page.starts_with("docs/internals/") == is_internal);
-        let words: usize = part.map(|(_, text)| text.split_whitespace().count()).sum();
-        assert!(
-            words <= limit,
-            "{words} words instead of {limit}: drop a topic"
-        );
-    }
+    let counts = pages.values().map(|text| text.split_whitespace().count());
+    let words: usize = counts.sum();
+    assert!(
+        words <= MAX_WORDS,
+        "{words} words instead of {MAX_WORDS}: drop a topic"
+    );
 }
 
 #[test]
@@ -53,5 +48,21 @@ fn every_page_is_in_the_table_of_contents() {
     for page in manual().keys() {
         let link = format!("]({})", page.trim_start_matches("docs/"));
         assert!(contents.contains(&link), "add {page} to {CONTENTS}");
+    }
+}
+
+/// A lab test compares the tutorial with the real output, which then holds for the README too.
+#[test]
+fn the_readme_shows_only_output_of_the_tutorial() {
+    let tutorial = read("docs/getting-started.md");
+    for page in ["README.md", "README.zh-CN.md"] {
+        let text = read(page);
+        let (_, rest) = text.split_once("```console\n").expect(page);
+        let (session, _) = rest.split_once("```").expect(page);
+
+        for line in session.lines().filter(|line| !line.starts_with("$ ")) {
+            let is_shown = tutorial.lines().any(|shown| shown == line);
+            assert!(is_shown, "{page}: the tutorial does not show {line:?}");
+        }
     }
 }
