@@ -28,13 +28,19 @@ pub async fn distribution(call: Call) -> Reply {
             (image.digest, Vec::new())
         }
         // As in Docker, a tag that no registry has is an error, and the client then writes it alone. With a digest, tools
-        // would see a change that they did not make, and a forced update would miss a rebuilt image.
-        own => {
+        // would see a change that they did not make, and a forced update would miss a rebuilt image. No registry is asked,
+        // because services get the cluster's image anyway.
+        Some(image) => {
+            let reason = format!(
+                "{} is an image of this cluster, not of a registry",
+                image.name
+            );
+            return Err(Error::new(StatusCode::NOT_FOUND, reason));
+        }
+        None => {
             let auth = call.registry_auth()?.map(Into::into);
             let resolved = call.host.resolve_image(call.name.clone(), auth).await;
-            let found = resolved
-                .map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?;
-            own.map_or(found, |image| (image.digest, Vec::new()))
+            resolved.map_err(|error| Error::new(StatusCode::FORBIDDEN, format!("{error:#}")))?
         }
     };
     let shown = |Platform { arch, os }| models::ImagePlatform { arch, os };
