@@ -7,6 +7,7 @@
 mod changes;
 mod variables;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::expand::{self, TemplateContext};
@@ -44,7 +45,7 @@ pub(super) struct RotateOptions {
     pub(super) content: Content,
     pub(super) rotation: Rotation,
     /// Replaces the current labels.
-    pub(super) labels: Option<std::collections::BTreeMap<String, String>>,
+    pub(super) labels: Option<BTreeMap<String, String>>,
     pub(super) run: RunMode,
     /// The services whose specs a deploy changes to match the new content.
     pub(super) changing: Vec<ServiceId>,
@@ -313,8 +314,12 @@ fn check_user_templates(state: &State, id: FileId, request: &RotateOptions) -> R
     let users = state.users_of_file(id);
     let mut users = users.filter(|it| !changes_next(state, it, &request.changing));
     users.try_for_each(|service| {
-        let checked = check_templates_with(state, &service.spec, Some((id, &request.content)))
-            .and_then(|()| variables::check_content(&service.spec, id, &request.content));
+        let mut checked = Ok(());
+        if state.may_use_template(service.id) {
+            checked = check_templates_with(state, &service.spec, Some((id, &request.content)));
+        }
+        let checked =
+            checked.and_then(|()| variables::check_content(&service.spec, id, &request.content));
         checked.map_err(|status| {
             let (name, reason) = (&service.spec.name, status.message());
             Status::invalid_argument(format!(
@@ -408,7 +413,7 @@ fn rolled<'a>(
 /// Whether a service uses an older revision of a file. A stack deploy leaves the rollbacks of other services alone.
 fn lags(state: &State, service: &Service, id: FileId, request: &RotateOptions) -> bool {
     let is_deploy = request.labels.is_some();
-    !(is_deploy && (went_back(state, service, id) || has_newest_content(state, service, id)))
+    !(is_deploy && (has_newest_content(state, service, id) || went_back(state, service, id)))
         && take_newest(state, &mut ServiceSpec::clone(&service.spec), Some(id))
 }
 
@@ -417,10 +422,8 @@ fn has_newest_content(state: &State, service: &Service, id: FileId) -> bool {
     let newest = state
         .file(id)
         .and_then(|file| state.content(id, file.newest()));
-    let given = state.given(&service.spec.task);
-    given
-        .iter()
-        .any(|used| used.file == id && state.content(id, used.revision) == newest)
+    let given = state.given_revisions(&service.spec.task, id).next();
+    given.is_some_and(|revision| state.content(id, revision) == newest)
 }
 
 /// Returns the services that use an older revision of a file, in update order.
@@ -455,10 +458,10 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
 /// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
 pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
     let mut behind = false;
-    let exact = variables::files(state, spec);
+    let is_exact = state.variable_sources(&spec.task);
     for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
         let newest = state.file(id).map(|file| file.newest());
-        let current = pinned.filter(|_| exact.contains(&id));
+        let current = pinned.filter(|_| is_exact(id));
         if current.or_else(|| state.resolved(id, *pinned)) != newest {
             *pinned = newest;
             behind = true;
@@ -491,9 +494,12 @@ pub(super) fn pin(
     old: Option<&ServiceSpec>,
 ) -> Result<(), Status> {
     check_exist(state, spec)?;
+    let mut pins_before = BTreeMap::new();
+    for (id, revision) in old.iter().flat_map(|old| uses(&old.task)) {
+        pins_before.entry(id).or_insert(revision);
+    }
     let pinned = |id: FileId| {
-        let before = old.and_then(|old| uses(&old.task).find(|(used, _)| *used == id));
-        let before = before.and_then(|(_, revision)| revision);
+        let before = pins_before.get(&id).copied().flatten();
         before.or_else(|| state.file(id).map(|file| file.newest()))
     };
     let container = &mut spec.task.container;

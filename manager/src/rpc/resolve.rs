@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use skep_proto::file::{File, FileKind};
+use skep_proto::file::{File, FileId, FileKind};
 use skep_proto::limits::REFERENCE;
 use skep_proto::network::{Network, Predefined, unsupported_reason};
 use skep_proto::node::Node;
@@ -27,6 +27,10 @@ pub fn service(state: &State, reference: &str) -> Result<Arc<Service>, Status> {
     if let Some(named) = state.service_named(reference) {
         return Ok(named.clone());
     }
+    let with_id = reference.parse().ok().and_then(|id| state.service(id));
+    if let Some(service) = with_id.filter(|service| service.removed.is_none()) {
+        return Ok(service.clone());
+    }
     let all = state.services().filter(|service| service.removed.is_none());
     one(
         "service",
@@ -42,8 +46,9 @@ pub fn service(state: &State, reference: &str) -> Result<Arc<Service>, Status> {
 /// # Errors
 /// Fails if no network matches, or more than one. Gives the reason if the name is that of an unsupported network.
 pub fn network(state: &State, reference: &str) -> Result<Arc<Network>, Status> {
-    if let Some(named) = state.network_named(reference) {
-        return Ok(named.clone());
+    let with_id = || state.network(reference.parse().ok()?);
+    if let Some(found) = state.network_named(reference).or_else(with_id) {
+        return Ok(found.clone());
     }
     if let Some(predefined) = Predefined::named(reference) {
         return Ok(Arc::new(predefined.network()));
@@ -66,8 +71,12 @@ pub fn network(state: &State, reference: &str) -> Result<Arc<Network>, Status> {
 /// # Errors
 /// Fails if none matches, suggesting similar names, or if more than one does.
 pub fn file(state: &State, kind: FileKind, reference: &str) -> Result<Arc<File>, Status> {
-    if let Some(named) = state.file_named(kind, reference) {
-        return Ok(named.clone());
+    let with_id = || match kind {
+        FileKind::Secret => state.file(FileId::Secret(reference.parse().ok()?)),
+        FileKind::Config => state.file(FileId::Config(reference.parse().ok()?)),
+    };
+    if let Some(found) = state.file_named(kind, reference).or_else(with_id) {
+        return Ok(found.clone());
     }
     let all = || state.files().filter(|file| file.id.kind() == kind);
     let (word, list) = (kind.to_string(), format!("skep {kind} ls"));

@@ -103,10 +103,22 @@ impl State {
     /// Whether a variable of `spec` may depend on this file, so that only new tasks can get a new content. A template can
     /// include any of the task's files.
     pub(crate) fn sets_variable(&self, spec: &TaskSpec, id: FileId) -> bool {
-        let mut secrets =
-            secret_env::variables(&spec.container).map(|(_, used)| FileId::from(used.id));
-        secrets.any(|used| used == id || self.file(used).is_some_and(|it| it.spec.template))
-            && self.rules().has_secret_variables()
+        self.variable_sources(spec)(id)
+    }
+
+    /// Like [`Self::sets_variable`], for many files of one spec.
+    pub(crate) fn variable_sources(&self, spec: &TaskSpec) -> impl Fn(FileId) -> bool + use<> {
+        let variables = secret_env::variables(&spec.container)
+            .take_while(|_| self.rules().has_secret_variables());
+        let secrets = BTreeSet::from_iter(variables.map(|(_, used)| FileId::from(used.id)));
+        let has_template = secrets.iter().any(|id| self.index.templates.contains(id));
+        move |id| has_template || secrets.contains(&id)
+    }
+
+    /// Whether a service may use a secret or config that is a template.
+    pub(crate) fn may_use_template(&self, service: ServiceId) -> bool {
+        let mut templates = self.index.templates.iter();
+        templates.any(|id| self.index.by_file.contains(&(*id, service)))
     }
 
     /// Like [`Self::resolved`], for a reference in `spec`. One that sets a variable follows no rotation in place, so a
@@ -117,9 +129,14 @@ impl State {
         id: FileId,
         pinned: Option<u64>,
     ) -> Option<u64> {
-        let kept =
-            pinned.filter(|it| self.sets_variable(spec, id) && self.content(id, *it).is_some());
-        kept.or_else(|| self.resolved(id, pinned))
+        let resolved = self.resolved(id, pinned);
+        // The last test visits all secrets of the spec.
+        let is_kept = |pinned: &u64| {
+            resolved != Some(*pinned)
+                && self.content(id, *pinned).is_some()
+                && self.sets_variable(spec, id)
+        };
+        pinned.filter(is_kept).or(resolved)
     }
 
     /// Returns the files that a task of this spec receives, ascending by id. Deleted files are omitted.
@@ -141,12 +158,21 @@ impl State {
         given
     }
 
+    /// Returns the revisions of one file that a task of this spec receives.
+    pub(crate) fn given_revisions<'a>(
+        &'a self,
+        spec: &'a TaskSpec,
+        id: FileId,
+    ) -> impl Iterator<Item = u64> + 'a {
+        let own = uses(spec).filter(move |(used, _)| *used == id);
+        own.filter_map(move |(_, pinned)| self.resolved_in(spec, id, pinned))
+    }
+
     /// Returns whether this content is used by an active task, a current spec, or an update's rollback target.
     pub fn content_used(&self, id: FileId, revision: u64) -> bool {
         let has = |spec: &TaskSpec| {
-            uses(spec).any(|(used, pinned)| {
-                used == id && self.resolved_in(spec, id, pinned) == Some(revision)
-            })
+            self.given_revisions(spec, id)
+                .any(|given| given == revision)
         };
         self.all_users(id).any(|service| self.may_run(service, has))
     }
@@ -155,9 +181,8 @@ impl State {
     pub fn tasks_with(&self, id: FileId, revision: u64) -> usize {
         let with = |task: &&Arc<Task>| {
             let spec = self.template(task.service, task.template);
-            let given = spec.map(|spec| self.given(spec)).unwrap_or_default();
-            let has = |it: &AssignedFile| (it.file, it.revision) == (id, revision);
-            is_active(task) && given.iter().any(has)
+            is_active(task)
+                && spec.is_some_and(|spec| self.given_revisions(spec, id).next() == Some(revision))
         };
         let services = self.all_users(id);
         services
@@ -169,6 +194,7 @@ impl State {
         if let Some(old) = self.files.remove(&id) {
             let key = (id.kind(), old.spec.name.clone());
             self.index.file_names.remove(&key);
+            self.index.templates.remove(&id);
         }
         if let Some(file) = new {
             let newest = file.newest();
@@ -182,6 +208,9 @@ impl State {
             }
             let key = (id.kind(), file.spec.name.clone());
             self.index.file_names.insert(key, id);
+            self.index
+                .templates
+                .extend(file.spec.template.then_some(id));
             self.files.insert(id, file);
         }
     }

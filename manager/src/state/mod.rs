@@ -169,6 +169,8 @@ struct Index {
     service_names: OrdMap<String, ServiceId>,
     network_names: OrdMap<String, NetworkId>,
     file_names: OrdMap<(FileKind, String), FileId>,
+    /// The secrets and configs that are templates.
+    templates: OrdSet<FileId>,
     token_names: OrdMap<String, TokenId>,
     numbers: OrdMap<u16, NodeId>,
     vnis: OrdMap<u32, NetworkId>,

@@ -80,12 +80,12 @@ impl Control {
             changing,
         };
         check_rotation(state, &file.spec, &request)?;
-        check_user_templates(state, file.id, &request)?;
         check_no_held_update(state, file.id, &request)?;
 
         let behind = if is_same {
             behind(state, file.id, &request)
         } else {
+            check_user_templates(state, file.id, &request)?;
             routes::secrets::check(state, file, &request.content, &request.changing)?;
             self.check_backup_password(state, file, &request.content)
                 .await?;

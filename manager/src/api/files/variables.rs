@@ -5,7 +5,7 @@ use skep_proto::option::secret_env::{self, variables};
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 
-use crate::state::{State, pins, uses};
+use crate::state::{State, pins};
 
 /// Checks the variables of a spec that is new or replaces `old`.
 pub(in crate::api) fn check_variables(
@@ -41,19 +41,14 @@ pub(super) fn check_content(spec: &ServiceSpec, id: FileId, new: &Content) -> Re
 /// Pins the references that set a variable. A job's are not pinned: each task gets the newest content, and a rotation does
 /// not run it again. One that has only been a file so far keeps the content that it has reached.
 pub(super) fn pin(state: &State, spec: &mut ServiceSpec, old: Option<&ServiceSpec>) {
-    let (ids, is_job) = (files(state, spec), spec.mode.is_job());
-    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| ids.contains(id)) {
+    let is_job = spec.mode.is_job();
+    let sets_variable = state.variable_sources(&spec.task);
+    let did_before = old.map(|old| state.variable_sources(&old.task));
+    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| sets_variable(*id)) {
         if is_job {
             *pinned = None;
-        } else if old.is_some_and(|old| !state.sets_variable(&old.task, id)) {
+        } else if did_before.as_ref().is_some_and(|did| !did(id)) {
             *pinned = state.resolved(id, *pinned);
         }
     }
-}
-
-/// The files that the variables of a spec may depend on.
-pub(super) fn files(state: &State, spec: &ServiceSpec) -> Vec<FileId> {
-    let used = uses(&spec.task).map(|(id, _)| id);
-    used.filter(|id| state.sets_variable(&spec.task, *id))
-        .collect()
 }
