@@ -1,16 +1,8 @@
 //! This node's volumes. They exist without a cluster; in one, they are reported to the managers.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
 use skep_worker::volumes::{Volume, Volumes};
-use tokio::sync::oneshot;
 
 use super::state::Node;
-
-/// The least time between two reports of removed volumes.
-const REPORT_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Node {
     /// Returns this node's volumes.
@@ -30,40 +22,10 @@ impl Node {
         }
     }
 
-    /// Like [`Self::volumes_changed`], but reports once for all the removals of a prune that follow each other quickly.
-    /// Each report reads every volume.
-    pub(crate) async fn volume_removed(self: &Arc<Self>) {
-        if self.unreported_removals.fetch_add(1, Ordering::SeqCst) > 0 {
-            return;
-        }
-
-        let node = Arc::clone(self);
-        let (reported, first_report) = oneshot::channel();
-        tokio::spawn(async move {
-            let mut reported = Some(reported);
-            loop {
-                let covered = node.unreported_removals.load(Ordering::SeqCst);
-                node.volumes_changed().await;
-                reported.take().map(|sender| sender.send(()));
-
-                tokio::time::sleep(REPORT_INTERVAL).await;
-                if node
-                    .unreported_removals
-                    .fetch_sub(covered, Ordering::SeqCst)
-                    == covered
-                {
-                    break;
-                }
-            }
-        });
-        // It fails only if the daemon is shutting down.
-        first_report.await.ok();
-    }
-
-    /// Reports this node's current volumes to the managers.
-    pub async fn volumes_changed(&self) {
+    /// Reports this node's volumes to the managers, after the one with this name was created or removed.
+    pub async fn volume_changed(&self, name: String) {
         let volumes = self.volumes.clone();
-        let names = tokio::task::spawn_blocking(move || volumes.names()).await;
+        let names = tokio::task::spawn_blocking(move || volumes.names_after(&name)).await;
         let Ok(Ok(names)) = names else {
             tracing::warn!("cannot list this node's volumes");
             return;

@@ -49,6 +49,20 @@ impl Inventory {
         present.into_iter().collect()
     }
 
+    /// Returns the volumes that were last seen, with or without `name`. Returns `None` if only a full listing can tell them.
+    pub(super) fn update(&self, name: &str, is_present: bool) -> Option<Vec<String>> {
+        let mut names = self.names.lock();
+        if names.is_empty() || self.is_replaced() {
+            return None;
+        }
+        if is_present {
+            names.insert(name.to_owned());
+        } else {
+            names.remove(name);
+        }
+        Some(names.iter().cloned().collect())
+    }
+
     /// Notes that a volume is removed on purpose.
     pub(super) fn forget(&self, name: &str) {
         self.names.lock().remove(name);
@@ -93,5 +107,24 @@ mod tests {
         let error = create("rows").unwrap_err().to_string();
         assert!(error.contains("its data is missing"), "{error}");
         assert_eq!(volumes.names().unwrap(), ["other", "rows"]);
+    }
+
+    #[test]
+    fn the_report_of_a_change_reads_no_other_volume() {
+        let directory = tempfile::tempdir().unwrap();
+        let volumes = Volumes::open(directory.path()).unwrap();
+        for name in ["a", "b", "c"] {
+            let created = volumes.create(Some(name), None, &BTreeMap::new(), &BTreeMap::new());
+            assert_eq!(
+                created.unwrap().name,
+                *volumes.names_after(name).unwrap().last().unwrap()
+            );
+        }
+
+        // Only a listing that reads this volume can miss it.
+        fs::remove_dir_all(directory.path().join("a")).unwrap();
+        volumes.remove("b").unwrap();
+        assert_eq!(volumes.names_after("b").unwrap(), ["a", "c"]);
+        assert_eq!(volumes.names().unwrap(), ["c"]);
     }
 }

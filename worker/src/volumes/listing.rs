@@ -37,30 +37,34 @@ impl Volumes {
     /// # Errors
     /// [`VolumeError::Files`].
     pub fn names(&self) -> Result<Vec<String>, VolumeError> {
-        let own = self.own_names()?;
+        Ok(self.with_plugin_volumes(self.own_names()?))
+    }
+
+    /// Like [`Self::names`], after one volume was created or removed. It reads no other volume.
+    ///
+    /// # Errors
+    /// [`VolumeError::Files`].
+    pub fn names_after(&self, name: &str) -> Result<Vec<String>, VolumeError> {
+        match self.0.inventory.update(name, is_listed(&self.place(name))) {
+            Some(own) => Ok(self.with_plugin_volumes(own)),
+            None => self.names(),
+        }
+    }
+
+    fn with_plugin_volumes(&self, own: Vec<String>) -> Vec<String> {
         let mut all = BTreeSet::from_iter(self.plugin_volumes());
+        if all.is_empty() {
+            return own;
+        }
         all.extend(own.iter().cloned());
         // Managers would discard the whole list.
         let fits = all.len() == own.len() || validate::node_volumes(&all).is_ok();
-        Ok(if fits { Vec::from_iter(all) } else { own })
+        if fits { Vec::from_iter(all) } else { own }
     }
 
     /// Like [`Self::names`], without the volumes that plugins merely list.
     fn own_names(&self) -> Result<Vec<String>, VolumeError> {
-        let named = |dir: &VolumeDir| match dir.read() {
-            Ok(record) => !record.is_anonymous() || record.labels.contains_key(KEPT),
-            Err(VolumeError::Unknown(_)) => false,
-            // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
-            Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),
-        };
-        let incoming = |dir: &VolumeDir| {
-            dir.marker()
-                .is_ok_and(|it| it.is_some_and(|it| it.is_incoming()))
-        };
-        let places = self
-            .places()?
-            .into_iter()
-            .filter(|dir| named(dir) && !incoming(dir));
+        let places = self.places()?.into_iter().filter(is_listed);
         Ok(self
             .0
             .inventory
@@ -107,6 +111,17 @@ impl Volumes {
             status: status(dir).unwrap_or_default(),
         })
     }
+}
+
+/// Whether the managers are told of a volume: it is named, or a slot has kept it.
+fn is_listed(dir: &VolumeDir) -> bool {
+    let is_named = match dir.read() {
+        Ok(record) => !record.is_anonymous() || record.labels.contains_key(KEPT),
+        Err(VolumeError::Unknown(_)) => false,
+        // Its data is here all the same, and a sticky task must not start with an empty volume elsewhere.
+        Err(_) => validate::volume_name("VOLUME", &dir.name).is_ok(),
+    };
+    is_named && !matches!(dir.marker(), Ok(Some(marker)) if marker.is_incoming())
 }
 
 /// Says why a volume does not have the current data of its name, if so.
