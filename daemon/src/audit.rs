@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::spawn_blocking;
 
 pub(crate) use files::ANONYMOUS;
-use files::{Entry, Outcome, SYNC_INTERVAL, Writer};
+use files::{Entry, Outcome, Reader, SYNC_INTERVAL, Writer};
 pub(crate) use layer::audited;
 
 /// Its directory in the data root.
@@ -34,6 +34,7 @@ pub(crate) struct AuditLog {
     directory: Arc<Path>,
     queue: mpsc::Sender<Queued>,
     lost: Arc<AtomicU64>,
+    reader: Arc<parking_lot::Mutex<Reader>>,
 }
 
 enum Queued {
@@ -53,6 +54,7 @@ impl AuditLog {
             directory: directory.into(),
             queue,
             lost,
+            reader: Arc::default(),
         }
     }
 
@@ -85,7 +87,8 @@ impl AuditLog {
         drop(flushed.await);
 
         let directory = Arc::clone(&self.directory);
-        spawn_blocking(move || files::read(&directory, &query)).await?
+        let reader = Arc::clone(&self.reader);
+        spawn_blocking(move || reader.lock().read(&directory, &query)).await?
     }
 }
 

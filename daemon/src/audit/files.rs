@@ -113,6 +113,12 @@ impl Entry {
         self
     }
 
+    fn matches(&self, query: &wire::AuditQuery) -> bool {
+        self.by.contains(&query.by)
+            && self.object.contains(&query.object)
+            && (self.result == Outcome::Refused || !query.only_refused)
+    }
+
     /// The token or the user, without the machine, as a part of a file name.
     fn caller(&self) -> String {
         let name = self.by.chars().take_while(|letter| *letter != '@');
@@ -324,58 +330,100 @@ impl Writer {
     }
 }
 
-pub(super) fn read(
-    directory: &Path,
-    query: &wire::AuditQuery,
-) -> io::Result<Vec<wire::AuditEntry>> {
-    let before_ns = query.before_ns.unwrap_or(u64::MAX);
-    let mut since_ns = query.since_ns;
-    let mut found = BTreeMap::new();
-    for (prefix, _) in SERIES {
-        for segment in segments(directory, prefix)? {
-            // The result of a call may be in a later segment than its arrival.
-            if segment.last_ns < since_ns || segment.first_ns > before_ns.saturating_add(HOUR_NS) {
-                continue;
-            }
-            let bytes = match fs::read(&segment.path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                bytes => bytes?,
-            };
+/// Reads the log in pages.
+#[derive(Default)]
+pub(super) struct Reader {
+    /// The earliest call in each segment that has been read, with the size of the segment then. Without it, each page would
+    /// read all segments of the following hour.
+    earliest: BTreeMap<PathBuf, (u64, u64)>,
+    #[cfg(test)]
+    bytes_read: usize,
+}
 
-            let lines = bytes.rsplit(|byte| *byte == b'\n');
-            for entry in lines.filter_map(|line| serde_json::from_slice::<Entry>(line).ok()) {
-                let is_wanted = (since_ns..before_ns).contains(&entry.at_ns)
-                    && entry.by.contains(&query.by)
-                    && entry.object.contains(&query.object)
-                    && (entry.result == Outcome::Refused || !query.only_refused);
-                if is_wanted
-                    && (entry.result != Outcome::Unknown || !found.contains_key(&entry.at_ns))
-                {
-                    found.insert(entry.at_ns, entry);
+/// Returns the time of an entry without parsing the rest. It is the first field.
+fn time_of(line: &str) -> Option<u64> {
+    let (digits, _) = line.strip_prefix("{\"at_ns\":")?.split_once(',')?;
+    digits.parse().ok()
+}
+
+impl Reader {
+    /// Returns the newest entries that match, newest first.
+    pub(super) fn read(
+        &mut self,
+        directory: &Path,
+        query: &wire::AuditQuery,
+    ) -> io::Result<Vec<wire::AuditEntry>> {
+        let before_ns = query.before_ns.unwrap_or(u64::MAX);
+        let mut since_ns = query.since_ns;
+        let mut found = BTreeMap::new();
+        let mut known = std::mem::take(&mut self.earliest);
+        for (prefix, _) in SERIES {
+            for segment in segments(directory, prefix)? {
+                // The size of a small segment is rounded up, so it does not tell whether that has grown.
+                let known = known
+                    .remove(&segment.path)
+                    .filter(|(bytes, _)| *bytes == segment.bytes && *bytes > MIN_SEGMENT_BYTES);
+                // The result of a call may be in a later segment than its arrival.
+                let earliest_ns = known.map_or(0, |(_, at_ns)| at_ns);
+                let earliest_ns = earliest_ns.max(segment.first_ns.saturating_sub(HOUR_NS));
+                if segment.last_ns < since_ns || earliest_ns >= before_ns {
+                    self.earliest
+                        .extend(known.map(|known| (segment.path, known)));
+                    continue;
                 }
-                if found.len() > query.limit as usize
-                    && let Some((oldest, _)) = found.pop_first()
+                let bytes = match fs::read(&segment.path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    bytes => bytes?,
+                };
+                #[cfg(test)]
                 {
-                    since_ns = oldest + 1;
+                    self.bytes_read += bytes.len();
                 }
+
+                let mut earliest_ns = u64::MAX;
+                let text = String::from_utf8_lossy(&bytes);
+                for (at_ns, line) in text
+                    .rsplit('\n')
+                    .filter_map(|line| Some((time_of(line)?, line)))
+                {
+                    earliest_ns = earliest_ns.min(at_ns);
+                    if (since_ns..before_ns).contains(&at_ns)
+                        && let Ok(entry) = serde_json::from_str::<Entry>(line)
+                        && entry.matches(query)
+                        && (entry.result != Outcome::Unknown || !found.contains_key(&at_ns))
+                    {
+                        found.insert(at_ns, entry);
+                    }
+                    if found.len() > query.limit as usize
+                        && let Some((oldest, _)) = found.pop_first()
+                    {
+                        since_ns = oldest + 1;
+                    }
+                }
+                self.earliest
+                    .insert(segment.path, (bytes.len() as u64, earliest_ns));
             }
         }
-    }
 
-    let entries = found.into_values().rev().map(|entry| wire::AuditEntry {
-        at_ns: entry.at_ns,
-        result: format!("{:?}", entry.result).to_lowercase(),
-        by: entry.by,
-        action: entry.action,
-        object: entry.object,
-        ..Default::default()
-    });
-    Ok(entries.collect())
+        let entries = found.into_values().rev().map(|entry| wire::AuditEntry {
+            at_ns: entry.at_ns,
+            result: format!("{:?}", entry.result).to_lowercase(),
+            by: entry.by,
+            action: entry.action,
+            object: entry.object,
+            ..Default::default()
+        });
+        Ok(entries.collect())
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(directory: &Path, query: &wire::AuditQuery) -> io::Result<Vec<wire::AuditEntry>> {
+        Reader::default().read(directory, query)
+    }
 
     fn results(directory: &Path, limit: u32, before_ns: Option<u64>) -> Vec<String> {
         let entries = read(
@@ -555,6 +603,46 @@ mod tests {
         assert!(
             entries[0].object.starts_with("3 lines were lost"),
             "{entries:?}"
+        );
+    }
+
+    #[test]
+    fn a_page_reads_only_the_segments_that_have_its_calls() {
+        let directory = tempfile::tempdir().unwrap();
+        let now_ns = nanos(SystemTime::now());
+        let mut total = 0;
+        for segment in 0..50 {
+            let first_ns = now_ns - (50 - segment) * 10_000_000_000;
+            let line = |at_ns| {
+                let entry = Entry::new("anna@a", "exec", "web", Outcome::Accepted);
+                serde_json::to_string(&Entry { at_ns, ..entry }).unwrap() + "\n"
+            };
+            let text = String::from_iter((first_ns..first_ns + 100).map(line));
+            total += text.len();
+
+            let path = directory
+                .path()
+                .join(format!("calls-{first_ns}-anna.jsonl"));
+            let mut file = File::create(path).unwrap();
+            file.write_all(text.as_bytes()).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_nanos(first_ns + 100))
+                .unwrap();
+        }
+
+        let mut reader = Reader::default();
+        let mut query = wire::AuditQuery {
+            limit: 100,
+            ..Default::default()
+        };
+        for _ in 0..50 {
+            let page = reader.read(directory.path(), &query).unwrap();
+            assert_eq!(page.len(), 100);
+            query.before_ns = Some(page[99].at_ns);
+        }
+        assert!(
+            reader.bytes_read <= 2 * total,
+            "{} of {total}",
+            reader.bytes_read
         );
     }
 }

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use jiff::Timestamp;
+use prost::Message;
 use serde::Serialize;
 use skep_client::rpc;
 use skep_proto::wire;
@@ -12,7 +13,7 @@ use skep_proto::wire;
 use super::client::Client;
 use crate::args::objects::ListArgs;
 use crate::args::read;
-use crate::output::{self, Column, Format};
+use crate::output::{self, Column, Format, Width, escape};
 
 const DEFAULT_TAIL: u64 = 100;
 
@@ -76,6 +77,76 @@ const COLUMNS: &[Column<AuditRow>] = &[
     ("OBJECT", |row, _| row.object.clone()),
 ];
 
+/// The entries arrive newest first and are printed oldest first. Until then they stay encoded, which takes a tenth of the
+/// memory of a table.
+#[derive(Default)]
+struct Pages(Vec<Vec<u8>>);
+
+impl Pages {
+    fn push(&mut self, page: &wire::AuditPage) {
+        self.0.push(page.encode_to_vec());
+    }
+
+    /// Returns the rows of each page, oldest first.
+    fn rows(&self) -> impl Iterator<Item = anyhow::Result<Vec<AuditRow>>> {
+        self.0.iter().rev().map(|bytes| {
+            let entries = wire::AuditPage::decode(&bytes[..])?.entries;
+            Ok(entries.into_iter().rev().map(AuditRow::from).collect())
+        })
+    }
+
+    fn print(&self, format: Format) -> anyhow::Result<()> {
+        let list = ListArgs {
+            format,
+            filter: Vec::new(),
+            quiet: false,
+            no_trunc: true,
+        };
+        let print = |rows: &[AuditRow]| output::list(rows, COLUMNS, |row| &row.time, &list);
+        match list.format {
+            Format::Table if self.0.len() > 1 => self.print_table(),
+            Format::Json | Format::Template(_) => self.rows().try_for_each(|rows| print(&rows?)),
+            _ => {
+                let pages = self.rows().collect::<anyhow::Result<Vec<_>>>()?;
+                print(&Vec::from_iter(pages.into_iter().flatten()))
+            }
+        }
+    }
+
+    /// Measures the columns first, so that no more than one page is formatted at a time.
+    fn print_table(&self) -> anyhow::Result<()> {
+        let cells = |row: &AuditRow| {
+            let cells = COLUMNS.iter().map(|(_, cell)| cell(row, Width::Whole));
+            Vec::from_iter(cells.map(|cell| escape::inline(&cell).into_owned()))
+        };
+        let headings = Vec::from_iter(COLUMNS.iter().map(|(heading, _)| (*heading).to_owned()));
+        let mut widths = Vec::from_iter(headings.iter().map(String::len));
+        for rows in self.rows() {
+            for row in rows? {
+                for (width, cell) in widths.iter_mut().zip(cells(&row)) {
+                    *width = cell.chars().count().max(*width);
+                }
+            }
+        }
+
+        let line = |cells: Vec<String>| {
+            let padded = cells.iter().zip(&widths);
+            let mut text =
+                String::from_iter(padded.map(|(cell, width)| format!("{cell:width$}   ")));
+            text.truncate(text.trim_end().len());
+            text
+        };
+        output::line(&line(headings))?;
+        for rows in self.rows() {
+            let lines = Vec::from_iter(rows?.iter().map(cells).map(line));
+            if !lines.is_empty() {
+                output::line(&lines.join("\n"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
 pub(super) async fn run(client: &Client, args: AuditArgs) -> anyhow::Result<ExitCode> {
     let default = args.since.is_none().then_some(DEFAULT_TAIL);
     let is_default = args.tail.is_none();
@@ -89,35 +160,24 @@ pub(super) async fn run(client: &Client, args: AuditArgs) -> anyhow::Result<Exit
         ..Default::default()
     };
 
-    let mut rows = Vec::new();
+    let mut pages = Pages::default();
     let mut silent = BTreeMap::new();
     while left > 0 {
         query.limit = u32::try_from(left)
             .unwrap_or(u32::MAX)
             .min(wire::AuditQuery::MAX_LIMIT);
-        let page = client.call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
+        let mut page = client.call(rpc::LIST_AUDIT_ENTRIES, &query).await?;
         let count = page.entries.len() as u64;
         query.before_ns = page.entries.last().map(|entry| entry.at_ns);
-        rows.extend(page.entries.into_iter().map(AuditRow::from));
-        silent.extend(
-            page.silent
-                .into_iter()
-                .map(|node| (node.name.clone(), node)),
-        );
+        silent.extend(page.silent.drain(..).map(|node| (node.name.clone(), node)));
+        pages.push(&page);
         left = left.saturating_sub(count);
         if count < query.limit.into() {
             break;
         }
     }
 
-    rows.reverse();
-    let list = ListArgs {
-        format: args.format,
-        filter: Vec::new(),
-        quiet: false,
-        no_trunc: true,
-    };
-    output::list(&rows, COLUMNS, |row| &row.time, &list)?;
+    pages.print(args.format)?;
     if is_default && left == 0 {
         output::notice("For earlier entries, use --since or --tail.");
     }
