@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
@@ -14,6 +14,8 @@ use flate2::read::GzDecoder;
 const MAX_FILES: u32 = 10_000;
 /// Block size in bytes for reading backwards.
 const BLOCK: u64 = 64 << 10;
+/// A search for a time ends within so many bytes of it.
+const PROBE: u64 = 4 << 10;
 /// The clock of a file system is coarse, so a file may look older than its last line.
 const CLOCK_MARGIN: Duration = Duration::from_secs(2);
 
@@ -183,6 +185,45 @@ impl OpenLogFile {
             true
         })?;
         Ok((lines.min(wanted), offset))
+    }
+
+    /// Moves close to the first record from `since` on, by bisection. It stays if it sees that the clock was set back.
+    pub fn skip_before(&mut self, since: SystemTime) -> io::Result<()> {
+        let mut end = self.length()?;
+        if end.saturating_sub(self.offset) <= BLOCK {
+            return Ok(());
+        }
+        let Some((mut start, mut earliest)) = self.record_after(self.offset)? else {
+            return Ok(());
+        };
+        if earliest >= since {
+            return Ok(());
+        }
+
+        let mut latest = None;
+        while end.saturating_sub(start) > PROBE {
+            let middle = start.midpoint(end);
+            match self.record_after(middle)? {
+                Some((_, at)) if at < earliest || latest.is_some_and(|latest| at > latest) => {
+                    return Ok(());
+                }
+                Some((offset, at)) if at < since => (start, earliest) = (offset, at),
+                Some((_, at)) => (end, latest) = (middle, Some(at)),
+                None => end = middle,
+            }
+        }
+        self.offset = start;
+        Ok(())
+    }
+
+    /// Returns the offset and the time of the first whole record after the line at `offset`.
+    fn record_after(&self, offset: u64) -> io::Result<Option<(u64, SystemTime)>> {
+        let source = FromStart(&self.file, offset).take(2 * super::MAX_LINE as u64);
+        let mut lines = BufReader::new(source);
+        let start = offset + lines.skip_until(b'\n')? as u64;
+        let mut line = Vec::new();
+        lines.read_until(b'\n', &mut line)?;
+        Ok(super::line::parse(&line).map(|record| (start, record.at)))
     }
 
     /// Returns whether the file was last written before `since`.

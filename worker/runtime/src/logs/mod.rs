@@ -90,6 +90,9 @@ impl Reader {
             {
                 files.pop_front();
             }
+            for file in &mut files {
+                file.skip_before(since)?;
+            }
         }
         Ok(Self {
             path,

@@ -320,3 +320,32 @@ fn two_rotations_during_a_scan_do_not_reorder_the_files() {
     fs::remove_file(log.path()).unwrap();
     assert_eq!(drain(&mut reader), [0, 1]);
 }
+
+#[test]
+fn a_time_is_found_without_reading_the_lines_before_it() {
+    let mut log = Log::new();
+    log.write(3600);
+    let since = |minute| Range {
+        since: Some(at(minute, 0)),
+        ..Range::default()
+    };
+    let length = log.path().metadata().unwrap().len();
+    for minute in [0, 1, 30, 59, 60] {
+        let mut reader = log.reader(since(minute));
+        let skipped = reader.position().unwrap().offset;
+        assert!(skipped + (8 << 10) > length * minute / 60, "{skipped}");
+        let first = u32::try_from(minute).unwrap() * 60;
+        assert_eq!(drain(&mut reader), Vec::from_iter(first..3600));
+    }
+
+    // The clock is set back, and most of the file is older than its start.
+    let mut log = Log::new();
+    log.written = 3000;
+    log.write(100);
+    log.written = 0;
+    log.write(2900);
+    assert_eq!(
+        drain(&mut log.reader(since(51))),
+        Vec::from_iter(3060..3100)
+    );
+}
