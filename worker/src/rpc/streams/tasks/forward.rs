@@ -3,6 +3,8 @@
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -27,8 +29,25 @@ const START_TIME: Duration = Duration::from_secs(10);
 const SMALL_PART: std::ops::Range<usize> = (8 << 10)..(64 << 10);
 /// Such a chunk waits this long, so that the next ones are larger. Each costs a wake-up in three processes.
 const GATHER_TIME: Duration = Duration::from_millis(1);
+/// Nothing waits until the task has sent so much since the client last did, so no request or usual response is delayed.
+const TRANSFER_BYTES: usize = 1 << 20;
 
 static CONNECTIONS: Semaphore = Semaphore::const_new(MAX_CONNECTIONS);
+
+/// Counts the bytes that the task has sent since the client last did.
+#[derive(Default)]
+struct Pacer(AtomicUsize);
+
+impl Pacer {
+    fn note_input(&self) {
+        self.0.store(0, Ordering::Relaxed);
+    }
+
+    /// Counts a chunk from the task, and returns whether it waits for [`GATHER_TIME`].
+    fn delays(&self, bytes: usize) -> bool {
+        self.0.fetch_add(bytes, Ordering::Relaxed) >= TRANSFER_BYTES && SMALL_PART.contains(&bytes)
+    }
+}
 
 pub(super) async fn open(
     server: &StreamServer,
@@ -72,8 +91,10 @@ pub(super) async fn open(
         })?;
 
     let (sender, receiver) = mpsc::channel(2);
+    let pacer = Arc::new(Pacer::default());
+    let own = Arc::clone(&pacer);
     tokio::spawn(async move {
-        let mut input = input.boxed();
+        let mut input = input.inspect(move |_| own.note_input()).boxed();
         tokio::select! {
             // The client learns of a failure from the missing end.
             _ = skep_proto::tunnel::carry(socket, &mut input, sender.clone()) => {}
@@ -81,11 +102,14 @@ pub(super) async fn open(
         }
         drop(permit);
     });
-    let paced = ReceiverStream::new(receiver).then(|chunk: ForwardChunk| async move {
-        if SMALL_PART.contains(&chunk.bytes.len()) {
-            tokio::time::sleep(GATHER_TIME).await;
+    let paced = ReceiverStream::new(receiver).then(move |chunk: ForwardChunk| {
+        let waits = pacer.delays(chunk.bytes.len());
+        async move {
+            if waits {
+                tokio::time::sleep(GATHER_TIME).await;
+            }
+            Ok(chunk)
         }
-        Ok(chunk)
     });
     Ok(paced.boxed())
 }
@@ -122,4 +146,19 @@ async fn connect(container: Container, addresses: Vec<IpAddr>, port: u16) -> io:
     let socket = connected.await.map_err(io::Error::other)??;
     socket.set_nonblocking(true)?;
     TcpStream::from_std(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_long_transfer_is_delayed() {
+        let pacer = Pacer::default();
+        for _ in 0..1000 {
+            pacer.note_input();
+            assert!(!pacer.delays(10_000));
+        }
+        assert!((0..1000).any(|_| pacer.delays(10_000)));
+    }
 }
