@@ -257,21 +257,34 @@ fn push_line(to: &mut Vec<u8>, line: &[u8], end: &[u8]) {
     to.extend_from_slice(end);
 }
 
+/// The JSON escapes of the control characters.
+static ESCAPES: [[u8; 6]; 32] = {
+    let mut escapes = [*b"\\u0000"; 32];
+    let mut byte = 0;
+    while byte < escapes.len() {
+        escapes[byte][4] = b"01"[byte / 16];
+        escapes[byte][5] = b"0123456789abcdef"[byte % 16];
+        byte += 1;
+    }
+    escapes
+};
+
 /// Appends `text` with JSON escaping. Runs that need no escaping are copied whole.
 fn push_text(to: &mut Vec<u8>, mut text: &[u8]) {
-    while !text.is_empty() {
-        let (plain, rest) = text.split_at(plain(text));
-        to.extend_from_slice(plain);
-        let Some((special, rest)) = rest.split_first() else {
-            return;
-        };
-        match special {
+    while let [first, rest @ ..] = text {
+        match first {
             b'"' => to.extend_from_slice(b"\\\""),
             b'\\' => to.extend_from_slice(b"\\\\"),
             b'\n' => to.extend_from_slice(b"\\n"),
             b'\r' => to.extend_from_slice(b"\\r"),
             b'\t' => to.extend_from_slice(b"\\t"),
-            other => to.extend_from_slice(format!("\\u{other:04x}").as_bytes()),
+            ..0x20 => to.extend_from_slice(&ESCAPES[usize::from(*first)]),
+            _ => {
+                let (plain, rest) = text.split_at(plain(text));
+                to.extend_from_slice(plain);
+                text = rest;
+                continue;
+            }
         }
         text = rest;
     }

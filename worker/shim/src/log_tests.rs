@@ -242,3 +242,20 @@ fn every_line_is_in_a_whole_file_at_each_step_of_a_compression() {
     log.finish();
     assert_eq!(files(&place), ["log.1.gz=d", "log.2.gz=c", "log=e"]);
 }
+
+#[test]
+fn control_characters_are_escaped_without_allocating() {
+    let bytes = Vec::from_iter(0..0x20);
+    let mut escaped = Vec::with_capacity(1000);
+    let counted = allocation_counter::measure(|| push_text(&mut escaped, &bytes));
+    assert_eq!(counted.count_total, 0);
+
+    let expected = bytes.iter().map(|byte| match byte {
+        b'\t' | b'\n' | b'\r' => byte.escape_ascii().to_string(),
+        _ => format!("\\u{byte:04x}"),
+    });
+    assert_eq!(
+        String::from_utf8(escaped).unwrap(),
+        String::from_iter(expected)
+    );
+}
