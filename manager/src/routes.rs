@@ -21,4 +21,4 @@ pub(crate) use crate::plan::routes::{
 };
 pub use crate::state::routes::Settings;
 pub(crate) use decide::{Memory, decide};
-pub(crate) use readiness::readiness;
+pub(crate) use readiness::{RouteIndex, readiness};

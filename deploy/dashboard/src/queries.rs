@@ -247,6 +247,7 @@ pub(crate) async fn service(client: &Client, reference: &str) -> Result<Value> {
 pub(crate) async fn job_runs(client: &Client, reference: &str) -> Result<Vec<wire::JobRun>> {
     let request = wire::ListJobsRequest {
         job: reference.to_owned(),
+        seen: None,
     };
     let jobs = client.once().call(rpc::LIST_JOBS, &request).await?.jobs;
     Ok(jobs.into_iter().flat_map(|job| job.runs).collect())

@@ -306,6 +306,7 @@ impl Control {
             && let Some(outcome) = routes::readiness(
                 state,
                 service,
+                &|| self.live.proxies().route_index(state),
                 &self.live.proxies().reports(),
                 &self.live.proxies().dns_report(),
                 (now, wall_time()),

@@ -14,6 +14,8 @@ use skep_proto::wire::scheduling_server::Scheduling;
 use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
+use super::stacks::POLL_TIMEOUT;
+use super::watch::MIN_INTERVAL;
 use super::{Control, Unresolved, retry_on_conflict, services};
 use crate::access::Access;
 use crate::cron;
@@ -43,6 +45,11 @@ impl Scheduling for Control {
                 .collect()
         } else {
             let service = access.service(reference)?;
+            if let Some(seen) = &request.get_ref().seen {
+                self.until_run_differs(service.id, seen).await;
+            }
+            let state = self.store.stale();
+            let service = Access::current(&state)?.service(reference)?;
             vec![show(&state, &service, true).map_err(Status::failed_precondition)?]
         };
         jobs.sort_by(|one, other| one.name.cmp(&other.name));
@@ -267,6 +274,26 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<wire::Job, St
 }
 
 impl Control {
+    async fn until_run_differs(&self, job: ServiceId, seen: &wire::JobRun) {
+        let mut changes = self.store.watch();
+        let differs = async {
+            loop {
+                let state = changes.borrow_and_update().state.clone();
+                let shown = state
+                    .service(job)
+                    .and_then(|job| show(&state, job, true).ok());
+                if !shown.is_some_and(|job| job.runs.contains(seen)) {
+                    return;
+                }
+                tokio::time::sleep(MIN_INTERVAL).await;
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        drop(tokio::time::timeout(POLL_TIMEOUT, differs).await);
+    }
+
     async fn change_job(
         &self,
         request: RequestId,

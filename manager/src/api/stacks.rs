@@ -28,7 +28,7 @@ use crate::state::{Answer, State, VolumeUser, slot_volumes};
 /// The open releases of one stack. Each renews its lease through the log.
 const MAX_OPEN: usize = 32;
 /// How long a response waits for the next phase.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[tonic::async_trait]
 impl Stacks for Control {

@@ -17,7 +17,7 @@ use crate::rpc::errors;
 /// Number of snapshots buffered for a slow watcher. Intermediate states are skipped, never queued.
 const SEND_BUFFER: usize = 1;
 /// Minimum interval between snapshots: short enough to look live, long enough to make a thousand watchers cheap.
-const MIN_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const MIN_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A stream of progress snapshots.
 pub(super) type ProgressStream = BoxStream<wire::ServiceProgress>;
@@ -57,12 +57,14 @@ impl Control {
         sender: &mpsc::Sender<Result<wire::ServiceProgress, Status>>,
     ) -> Option<Status> {
         let mut changes = self.store.watch();
+        let mut reports = self.live.proxies().watch_reports();
         let mut last = None;
         loop {
             let state = changes.borrow_and_update().state.clone();
             let Some(it) = state.service(service).filter(|it| it.removed.is_none()) else {
                 return Some(Status::not_found("the service was removed meanwhile"));
             };
+            reports.mark_unchanged();
             let judged = request.map(|request| self.outcome(&state, it, request));
             let (judged, wake_at) = judged.unzip();
             let snapshot = wire::ServiceProgress {
@@ -75,11 +77,11 @@ impl Control {
             }
             tokio::time::sleep(MIN_INTERVAL).await;
             match wake_at.flatten().map(|at| at.since(self.store.now())) {
-                Some(left) => {
-                    if let Ok(changed) = tokio::time::timeout(left, changes.changed()).await {
-                        changed.ok()?;
-                    }
-                }
+                Some(left) => tokio::select! {
+                    changed = changes.changed() => changed.ok()?,
+                    Ok(()) = reports.changed(), if state.is_routed(service) => {}
+                    () = tokio::time::sleep(left) => {}
+                },
                 None => changes.changed().await.ok()?,
             }
         }

@@ -17,7 +17,8 @@ use super::dns::challenges::Challenges;
 use super::{ProxyReport, ProxyReports};
 use crate::plan::routes::dns::DnsReport;
 use crate::raft_store::RaftStore;
-use crate::state::{Entry, RouteOperation};
+use crate::routes::RouteIndex;
+use crate::state::{Entry, RouteOperation, State};
 use crate::streams::NodeChannels;
 
 /// The name of the internal CA's key.
@@ -29,6 +30,8 @@ pub(crate) struct Proxies {
     reports: watch::Sender<ProxyReports>,
     wakeups: watch::Sender<u64>,
     pub(super) dns: Arc<parking_lot::Mutex<DnsReport>>,
+    /// That of the last state that was asked for, with its log index.
+    route_index: Arc<parking_lot::Mutex<Option<(u64, Arc<RouteIndex>)>>>,
 }
 
 impl Proxies {
@@ -38,7 +41,16 @@ impl Proxies {
             reports: watch::Sender::default(),
             wakeups,
             dns: Arc::default(),
+            route_index: Arc::default(),
         }
+    }
+
+    /// Returns the routes of a committed state. All watchers of a deploy share them.
+    pub(crate) fn route_index(&self, state: &State) -> Arc<RouteIndex> {
+        let mut last = self.route_index.lock();
+        last.take_if(|(index, _)| *index != state.applied());
+        let (_, routes) = last.get_or_insert_with(|| (state.applied(), RouteIndex::of(state)));
+        Arc::clone(routes)
     }
 
     pub(crate) fn dns_report(&self) -> DnsReport {
@@ -47,6 +59,10 @@ impl Proxies {
 
     pub(crate) fn reports(&self) -> ProxyReports {
         self.reports.borrow().clone()
+    }
+
+    pub(crate) fn watch_reports(&self) -> watch::Receiver<ProxyReports> {
+        self.reports.subscribe()
     }
 
     pub(crate) fn retain(&self, is_kept: impl Fn(NodeId) -> bool) {

@@ -1,14 +1,18 @@
 //! Decides whether the routes of a deployed service are served. Pure.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use skep_proto::ids::ServiceId;
 use skep_proto::rollout::{Outcome, OutcomeState};
 use skep_proto::route::wildcard_of;
 use skep_proto::service::Service;
 use skep_proto::task::TaskState;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::certificates;
+use super::certificates::{self, Order};
 use crate::plan::routes::dns::{DnsReport, lack_of_addresses};
-use crate::plan::routes::{ProxyReports, served, validate};
+use crate::plan::routes::{ProxyReports, Served, served, validate};
 use crate::state::{RecordOwner, State};
 
 /// Whether a host waits for its first records. A resolver that is asked too early remembers that it is missing.
@@ -20,27 +24,50 @@ fn lacks_records(state: &State, host: &str) -> bool {
         && !wildcard_of(host).is_some_and(is_own)
 }
 
+/// The routes and certificates of one state. They are found once for all services, because that visits every route.
+pub(crate) struct RouteIndex {
+    served: Served,
+    /// Positions in `served.routes`.
+    by_service: BTreeMap<ServiceId, Vec<usize>>,
+    wanted: BTreeMap<String, Order>,
+}
+
+impl RouteIndex {
+    pub(crate) fn of(state: &State) -> Arc<Self> {
+        let served = served(state);
+        let mut by_service = BTreeMap::<_, Vec<_>>::new();
+        for (position, (service, _)) in served.routes.iter().enumerate() {
+            by_service.entry(service.id).or_default().push(position);
+        }
+        Arc::new(Self {
+            wanted: certificates::wanted(state, &served),
+            served,
+            by_service,
+        })
+    }
+}
+
 /// The outcome of a deploy whose tasks run, unless its routes are served.
 pub(crate) fn readiness(
     state: &State,
     service: &Service,
+    index_of: &dyn Fn() -> Arc<RouteIndex>,
     reports: &ProxyReports,
     dns: &DnsReport,
     now: (ClusterTime, WallTime),
 ) -> Option<Outcome> {
-    state.routed().find(|(it, _)| it.id == service.id)?;
-    let served = served(state);
-    let mut routes = served
-        .routes
-        .iter()
-        .filter(|(it, _)| it.id == service.id)
-        .peekable();
-    routes.peek()?;
+    let all = state.is_routed(service.id).then(index_of)?;
+    let RouteIndex {
+        served,
+        wanted,
+        by_service,
+    } = &*all;
+    let positions = by_service.get(&service.id)?.iter();
+    let routes = positions.filter_map(|position| served.routes.get(*position));
     let outcome = |state, reason| Some(Outcome { state, reason });
     if let Some(error) = reports.errors(state, service.version).into_iter().next() {
         return outcome(OutcomeState::Failed, error);
     }
-    let wanted = certificates::wanted(state, &served);
     let (mut index, mut pending) = (service.version, None);
     for (_, route) in routes.clone() {
         let invalid_users = validate::invalid_users(state, route);
@@ -56,7 +83,7 @@ pub(crate) fn readiness(
             }
             pending = Some(format!("waiting for the DNS records of {}", route.host));
         }
-        let order = certificates::order_for(&wanted, &route.host);
+        let order = certificates::order_for(wanted, &route.host);
         let Some(order) = order.filter(|_| route.tls.is_some()) else {
             continue;
         };

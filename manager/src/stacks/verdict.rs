@@ -1,5 +1,7 @@
 //! Judges the services of a release. Pure.
 
+use std::cell::LazyCell;
+use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::rollout::{OutcomeState, Request, RequestKind, Until};
@@ -9,7 +11,7 @@ use skep_proto::task::TaskState;
 
 use super::{Pass, history};
 use crate::plan::{self, SessionState};
-use crate::routes;
+use crate::routes::{self, RouteIndex};
 use crate::state::stacks::{FailedRollout, Member, Release, Versions};
 
 /// How long the nodes get to tell a new leader what happened during the election.
@@ -102,13 +104,15 @@ impl Pass<'_> {
             return Verdict::Pending;
         }
 
+        let state = self.state;
+        let routes = LazyCell::new(|| RouteIndex::of(state));
         let mut incomplete = None;
         // Routes cost more to judge, and only count once the tasks run.
         for is_about_routes in [false, true] {
             let mut is_pending = false;
             for member in &release.spec.members {
                 let verdict = if is_about_routes {
-                    self.judge_routes(release, member)
+                    self.judge_routes(release, member, &|| Arc::clone(&routes))
                 } else {
                     self.judge_member(release, member, Until::Stays)
                 };
@@ -219,7 +223,12 @@ impl Pass<'_> {
         }
     }
 
-    fn judge_routes(&mut self, release: &Release, member: &Member) -> Verdict {
+    fn judge_routes(
+        &mut self,
+        release: &Release,
+        member: &Member,
+        routes: &dyn Fn() -> Arc<RouteIndex>,
+    ) -> Verdict {
         let Some(service) = history::service(self.state, release, &member.name) else {
             return Verdict::Succeeded;
         };
@@ -227,6 +236,7 @@ impl Pass<'_> {
         match routes::readiness(
             self.state,
             service,
+            routes,
             &observed.proxies,
             &observed.dns,
             (observed.now, observed.wall),

@@ -272,6 +272,11 @@ impl State {
         services.filter_map(|(id, routes)| Some((self.service(*id)?, &**routes)))
     }
 
+    /// Whether [`Self::routed`] has a service.
+    pub(crate) fn is_routed(&self, service: ServiceId) -> bool {
+        self.rules().has_routes() && self.routes.services.contains_key(&service)
+    }
+
     /// It runs before the service is stored. Most changes of a service, such as each step of an update, leave the index alone.
     pub(super) fn index_routes(&mut self, id: ServiceId, service: Option<&Service>) {
         self.index_names(id, service);

@@ -98,6 +98,7 @@ pub(super) async fn run(client: &Client, command: JobCommand) -> anyhow::Result<
 async fn list(client: &Client, job: &str) -> anyhow::Result<Vec<wire::Job>> {
     let message = wire::ListJobsRequest {
         job: job.to_owned(),
+        seen: None,
     };
     Ok(client.call(rpc::LIST_JOBS, &message).await?.jobs)
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use skep_proto::backoff::Backoff;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::wire;
 use skep_proto::wire::node_proxy_client::NodeProxyClient;
@@ -27,6 +28,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval of calls while a task drains, or a deploy waits for a probe.
 const URGENT_INTERVAL: Duration = Duration::from_millis(100);
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
+/// A probe or a drain usually ends just after the change that starts it, so the first calls come sooner.
+const FIRST_INTERVALS: Backoff = Backoff::new(Duration::from_millis(20), SAMPLE_INTERVAL);
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// What the nodes should have.
@@ -40,6 +43,8 @@ pub(super) struct Desired {
     sampled: Vec<String>,
     /// Whether the planner waits for proxies to let go of a task.
     drains: bool,
+    /// The last change of a service with routes. Its deploy waits for a report from then on.
+    last_change: u64,
 }
 
 impl Desired {
@@ -68,6 +73,11 @@ impl Desired {
                 .iter()
                 .map(ToString::to_string)
                 .collect(),
+            last_change: state
+                .routed()
+                .map(|(service, _)| service.version)
+                .max()
+                .unwrap_or(0),
             drains: leaving.any(|it| {
                 routes::is_routed(state, it)
                     && (it.status.state.ended() || it.node.is_some_and(|it| !state.is_down(it)))
@@ -83,6 +93,14 @@ impl Desired {
 
     fn version_of(&self, node: NodeId) -> u64 {
         self.table_of(node).map_or(0, |it| it.head.version)
+    }
+
+    /// Whether a node that has `old` is called at once, because something waits for its next report.
+    fn is_urgent(&self, old: &Self, node: NodeId) -> bool {
+        self.version_of(node) != old.version_of(node)
+            || self.last_change != old.last_change
+            || self.sampled != old.sampled
+            || self.interval() < old.interval()
     }
 
     fn interval(&self) -> Duration {
@@ -137,6 +155,7 @@ impl RouteCalls {
         });
 
         let (mut updates, mut link) = (self.desired.subscribe(), None);
+        let mut backoff = FIRST_INTERVALS;
         loop {
             // A table that was built without this node would stop its proxy.
             let knows_node = |desired: &Arc<Desired>| desired.nodes.contains_key(&node);
@@ -179,9 +198,15 @@ impl RouteCalls {
             self.proxies
                 .note(node, is_awaited, |old| old.renew(report, now));
 
-            let is_urgent =
-                |new: &Arc<Desired>| new.version_of(node) != version || new.interval() < interval;
-            drop(timeout(interval, updates.wait_for(is_urgent)).await);
+            let pause = if interval < IDLE_INTERVAL {
+                interval.min(backoff.next_delay())
+            } else {
+                interval
+            };
+            let urgent = updates.wait_for(|new| new.is_urgent(&desired, node));
+            if timeout(pause, urgent).await.is_ok() {
+                backoff = FIRST_INTERVALS;
+            }
         }
     }
 
@@ -284,4 +309,32 @@ fn task_report(sample: &wire::ResponseSample) -> Option<TaskReport> {
             check_failed_before: sample.check_failed_before,
         },
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::option::ROUTE;
+
+    use super::*;
+    use crate::problems::tests::world::{World, spec};
+
+    #[test]
+    fn only_the_change_of_a_service_with_routes_calls_the_proxies_at_once() {
+        let mut world = World::new();
+        let mut web = spec("web", "works");
+        let route = "http://shop.test,port=80".to_owned();
+        web.labels.insert(ROUTE.label.to_owned(), route);
+        world.create(web);
+        world.create(spec("db", "works"));
+        world.run(10);
+
+        for (name, is_urgent) in [("db", false), ("web", true)] {
+            let old = Desired::default().next(&world.state, BTreeMap::new());
+            world.update(name, |spec| {
+                spec.labels.insert("team".to_owned(), "sales".to_owned());
+            });
+            let new = old.next(&world.state, BTreeMap::new());
+            assert_eq!(new.is_urgent(&old, NodeId::new(1)), is_urgent, "{name}");
+        }
+    }
 }

@@ -18,6 +18,7 @@ use crate::commands::logs::args::LogsArgs;
 use crate::commands::logs::{self, LogTarget};
 use crate::output;
 
+/// For a manager of release 0.4, which does not wait until a run has changed.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the output of a finished run may take. A task on a lost node never ends its own.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -74,8 +75,9 @@ async fn wait(
     started: &wire::RunJobResponse,
     tasks: &mpsc::UnboundedSender<String>,
 ) -> anyhow::Result<wire::JobRun> {
-    let request = wire::ListJobsRequest {
+    let mut request = wire::ListJobsRequest {
         job: started.job_id.clone(),
+        seen: None,
     };
     let (mut known, mut notice) = (BTreeSet::new(), String::new());
     loop {
@@ -95,10 +97,13 @@ async fn wait(
             return Ok(run);
         }
         if !run.message.is_empty() && run.message != notice {
-            notice = run.message;
+            notice.clone_from(&run.message);
             output::notice(&notice);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        if request.seen.as_ref() == Some(&run) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        request.seen = Some(run);
     }
 }
 
