@@ -24,6 +24,7 @@ use skep_proto::time::ClusterTime;
 
 use self::verdict::{Failure, Verdict};
 use crate::decision::{Decisions, Observations};
+use crate::record::encode_entry;
 use crate::state::stacks::{Phase, Release, StackRecord, Version};
 use crate::state::{Change, Entry, State};
 
@@ -44,6 +45,30 @@ pub(crate) fn decide(state: &State, observed: &Observations, decisions: &mut Dec
         if let Some(entry) = pass.advance(stack) {
             decisions.propose("stacks", entry);
         }
+    }
+}
+
+/// The most bytes of changes in one entry, unless one alone has more. The record of the release needs the rest.
+const BATCH_BYTES: usize = 96 << 10;
+
+/// The changes of one entry. An entry for each would repeat the record of the release, and wake all watchers of the stack.
+#[derive(Default)]
+struct Batch {
+    changes: Vec<Change>,
+    bytes: usize,
+}
+
+impl Batch {
+    /// Adds a change to `state`, and returns whether it fits.
+    fn add(&mut self, state: &State, change: Change) -> bool {
+        self.bytes += encode_entry(&Entry::new(vec![state.compacted(change.clone())])).len();
+        let fits = self.changes.is_empty() || !self.is_full();
+        self.changes.extend(fits.then_some(change));
+        fits
+    }
+
+    fn is_full(&self) -> bool {
+        self.bytes > BATCH_BYTES
     }
 }
 

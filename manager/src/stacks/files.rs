@@ -11,6 +11,7 @@ use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service};
 use skep_proto::spec::STACK_LABEL;
 use skep_proto::time::WallTime;
 
+use super::Batch;
 use crate::state::stacks::Release;
 use crate::state::{Change, State};
 
@@ -47,14 +48,30 @@ pub(super) fn have_changed(state: &State, release: &Release) -> bool {
 }
 
 pub(super) fn is_changed(state: &State, release: &Release, id: FileId) -> bool {
-    changed(state, release).any(|(file, _)| file.id == id)
+    state.file(id).is_some_and(|file| {
+        let before = release
+            .files_before
+            .get(&(id.kind(), file.spec.name.clone()));
+        before.is_some_and(|revision| {
+            file.restorable(*revision) && state.content(id, *revision).is_some()
+        })
+    })
 }
 
-/// Returns the change that restores the next file, if one is left.
-pub(super) fn restore_next(state: &State, release: &Release, at: WallTime) -> Option<Change> {
-    let (old, content) = changed(state, release)
-        .find(|(file, content)| state.content(file.id, file.newest()) != Some(*content))?;
+/// Returns the changes that restore the next files, as many as fit into an entry.
+pub(super) fn restore_next(state: &State, release: &Release, at: WallTime) -> Vec<Change> {
+    let left = changed(state, release)
+        .filter(|(file, content)| state.content(file.id, file.newest()) != Some(*content));
+    let mut batch = Batch::default();
+    for (file, content) in left {
+        if !batch.add(state, restoration(file, content, at)) {
+            break;
+        }
+    }
+    batch.changes
+}
 
+fn restoration(old: &File, content: &Content, at: WallTime) -> Change {
     let mut file = File {
         updated: at,
         ..File::clone(old)
@@ -67,10 +84,10 @@ pub(super) fn restore_next(state: &State, release: &Release, at: WallTime) -> Op
         rotation: Rotation::Rolling,
         keeps_previous: true,
     });
-    Some(Change::PutFile {
+    Change::PutFile {
         file: Arc::new(file),
         content: Some(content.clone()),
-    })
+    }
 }
 
 /// Returns the deletions of the secrets, configs and networks that a release has created, and that no service uses.

@@ -8,14 +8,11 @@ use skep_proto::rollout::OutcomeState;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
-use super::{Failure, Pass, Verdict, entry, history, migrations};
+use super::{BATCH_BYTES, Failure, Pass, Verdict, entry, history, migrations};
 use crate::plan::{self, Author};
 use crate::record::encode_entry;
 use crate::state::stacks::{Dependency, Release, Staged, Version};
 use crate::state::{Change, Entry, State, uses};
-
-/// The most bytes of services in one entry, unless one alone has more. The record of the release needs the rest.
-const BATCH_BYTES: usize = 96 << 10;
 
 /// Why a service cannot get its staged spec.
 #[derive(Debug, thiserror::Error)]

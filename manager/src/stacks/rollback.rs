@@ -2,7 +2,7 @@
 //!
 //! Work that runs once is left as it is: its earlier version would run again, on data that has moved on.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skep_proto::file::FileId;
@@ -10,7 +10,7 @@ use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{FailureAction, STACK_LABEL, UpdateConfig};
 
-use super::{Failure, Pass, Verdict, entry, files, history};
+use super::{Batch, Failure, Pass, Verdict, entry, files, history};
 use crate::decision::Call;
 use crate::plan::routes::requested;
 use crate::plan::{self, Author, version};
@@ -249,6 +249,15 @@ struct Remaining<'a> {
     failures: Vec<String>,
 }
 
+/// The services that return with one entry.
+struct Returning {
+    /// The state with their changes.
+    draft: State,
+    batch: Batch,
+    /// Their new revisions.
+    revisions: BTreeMap<String, u64>,
+}
+
 fn uses_changed_file(state: &State, release: &Release, name: &str) -> bool {
     history::service(state, release, name).is_some_and(|service| {
         uses(&service.spec.task).any(|(file, _)| files::is_changed(state, release, file))
@@ -259,8 +268,9 @@ impl Pass<'_> {
     /// Takes the next step of a rollback, if one is due.
     pub(super) fn roll_back(&mut self, release: &Release) -> Option<Entry> {
         // A content may fill an entry, so the record is not in it.
-        if let Some(change) = files::restore_next(self.state, release, self.observed.wall) {
-            return Some(Entry::new(vec![change]));
+        let restorations = files::restore_next(self.state, release, self.observed.wall);
+        if !restorations.is_empty() {
+            return Some(Entry::new(restorations));
         }
 
         let versions = match release
@@ -280,29 +290,50 @@ impl Pass<'_> {
             .iter()
             .map(|member| (&member.name, &member.depends_on[..]));
         // A failed release has changed a service outside its files only by a secret or config.
+        let names = BTreeSet::from_iter(members.clone().map(|(name, _)| name));
         let others = versions.keys().filter(|name| {
-            release.member(name).is_none()
+            !names.contains(name)
                 && (release.spec.rollback_to.is_some()
                     || uses_changed_file(self.state, release, name))
         });
 
         let mut remaining = Remaining::default();
+        let mut returning = Returning {
+            draft: self.state.clone().at(self.observed.now),
+            batch: Batch::default(),
+            revisions: BTreeMap::new(),
+        };
         for (name, dependencies) in members.chain(others.map(|name| (name, &[][..]))) {
             if dependencies
                 .iter()
                 .any(|needed| remaining.waiting.contains(&needed.name))
             {
                 remaining.waiting.insert(name);
-            } else if let Some(version) = versions.get(name).filter(|version| !version.runs_once)
-                && let Some(entry) = self.roll_back_service(release, name, version, &mut remaining)
-            {
-                return Some(entry);
+            } else if let Some(version) = versions.get(name).filter(|version| !version.runs_once) {
+                self.roll_back_service(release, name, version, &mut remaining, &mut returning);
             }
+            if returning.batch.is_full() {
+                break;
+            }
+        }
+        if !returning.revisions.is_empty() {
+            let mut release = release.clone();
+            release.restored.extend(returning.revisions);
+            return Some(entry(release, returning.batch.changes));
         }
         if !remaining.waiting.is_empty() {
             return None;
         }
+        self.finish_rollback(release, versions, remaining)
+    }
 
+    /// Removes what is new since `versions`, and then ends the rollback.
+    fn finish_rollback(
+        &mut self,
+        release: &Release,
+        versions: &Versions,
+        remaining: Remaining<'_>,
+    ) -> Option<Entry> {
         // The new services go last, because the new versions of the others may need them.
         let added = added_since(self.state, release, versions);
         if !added.is_empty() && remaining.failures.is_empty() {
@@ -317,17 +348,25 @@ impl Pass<'_> {
             return None;
         }
         if release.spec.rollback_to.is_none() && remaining.failures.is_empty() {
+            let mut draft = self.state.clone();
+            let mut batch = Batch::default();
+            let mut is_blocked = false;
             for deletion in files::deletions_of_added(self.state, release) {
-                let mut draft = self.state.clone();
-                match draft.try_change(
-                    draft.applied().saturating_add(1),
-                    self.observed.now,
-                    &deletion,
-                ) {
-                    Ok(()) => return Some(Entry::new(vec![deletion])),
-                    Err(_) if is_removing => return None,
-                    Err(_) => {}
+                let index = draft.applied().saturating_add(1);
+                if draft
+                    .try_change(index, self.observed.now, &deletion)
+                    .is_err()
+                {
+                    is_blocked = true;
+                } else if !batch.add(self.state, deletion) {
+                    break;
                 }
+            }
+            if !batch.changes.is_empty() {
+                return Some(Entry::new(batch.changes));
+            }
+            if is_blocked && is_removing {
+                return None;
             }
         }
         Some(self.end_rollback(release, &[remaining.failures, remaining.conflicts].concat()))
@@ -339,7 +378,8 @@ impl Pass<'_> {
         name: &'a String,
         version: &Version,
         remaining: &mut Remaining<'a>,
-    ) -> Option<Entry> {
+        returning: &mut Returning,
+    ) {
         let service =
             history::service(self.state, release, name).filter(|service| service.id == version.id);
         if let Some((service, revision)) = service.zip(release.restored.get(name)) {
@@ -351,25 +391,28 @@ impl Pass<'_> {
                 }
             }
         } else if service.is_none_or(|service| service.revision != version.revision) {
-            match self.restore(release, name, version) {
-                Ok(entry) => return entry,
+            match self.restore(release, name, version, returning) {
+                Ok(()) if returning.revisions.contains_key(name) => {
+                    remaining.waiting.extend([name])
+                }
+                Ok(()) => {}
                 Err(conflict @ Obstacle::Conflict(..)) => {
                     remaining.conflicts.push(conflict.to_string())
                 }
                 Err(obstacle) => remaining.failures.push(obstacle.to_string()),
             }
         }
-        None
     }
 
-    /// Returns `None` if the service runs that version already.
+    /// Adds a service to `returning`, unless it runs that version already or the entry is full.
     fn restore(
         &self,
         release: &Release,
         name: &str,
         version: &Version,
-    ) -> Result<Option<Entry>, Obstacle> {
-        let mut draft = self.state.clone().at(self.observed.now);
+        returning: &mut Returning,
+    ) -> Result<(), Obstacle> {
+        let draft = &returning.draft;
         let (old, mut revision) = find(self.state, release, name, version)?;
         if release.spec.rollback_to.is_none() {
             // An earlier deploy may have left a version that never ran.
@@ -381,7 +424,7 @@ impl Pass<'_> {
                 return Err(Obstacle::Unsafe(name.to_owned(), risk));
             }
         } else if version::is_running(self.state, &old.spec, &revision.spec) {
-            return Ok(None);
+            return Ok(());
         }
 
         let author = Author {
@@ -395,29 +438,29 @@ impl Pass<'_> {
         let conflict = |reason: String| Obstacle::Conflict(name.to_owned(), reason);
         // A failed release is undone whole. A later rollback leaves the settings.
         let new = match release.spec.rollback_to {
-            Some(_) => plan::rolled_back(&draft, old, Some(revision.number), author),
-            None => plan::reverted(&draft, old, Some(revision.number), author),
+            Some(_) => plan::rolled_back(draft, old, Some(revision.number), author),
+            None => plan::reverted(draft, old, Some(revision.number), author),
         };
         let mut new = new.map_err(|error| conflict(error.to_string()))?;
 
-        let mut release = release.clone();
         if new.spec == old.spec {
-            release.restored.insert(name.to_owned(), old.revision);
-            return Ok(Some(entry(release, Vec::new())));
+            returning.revisions.insert(name.to_owned(), old.revision);
+            return Ok(());
         }
-        use_update_order(&draft, old, &mut new);
-        plan::routes::check_service(&draft, &new.spec, Some(&old.spec)).map_err(conflict)?;
-        plan::volumes::check_update(&draft, old, &new).map_err(conflict)?;
+        use_update_order(draft, old, &mut new);
+        plan::routes::check_service(draft, &new.spec, Some(&old.spec)).map_err(conflict)?;
+        plan::volumes::check_update(draft, old, &new).map_err(conflict)?;
 
-        release.restored.insert(name.to_owned(), new.revision);
+        let revision = new.revision;
         let change = Change::PutService(Arc::new(new));
-        let tried = draft.try_change(
-            draft.applied().saturating_add(1),
-            self.observed.now,
-            &change,
-        );
+        let mut next = draft.clone();
+        let tried = next.try_change(next.applied().saturating_add(1), self.observed.now, &change);
         tried.map_err(|error| conflict(error.to_string()))?;
-        Ok(Some(entry(release, vec![change])))
+        if returning.batch.add(self.state, change) {
+            returning.draft = next;
+            returning.revisions.insert(name.to_owned(), revision);
+        }
+        Ok(())
     }
 
     /// An anonymous volume would go with its service, so that service stays. Only the nodes know the volumes of an image.

@@ -1,5 +1,7 @@
 //! Releases and rollbacks with default options, under the real planner.
 
+use std::collections::BTreeSet;
+
 use skep_proto::file::{Content, File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::option::ROUTE;
@@ -169,15 +171,19 @@ fn with_shop(edit_db: impl FnOnce(&mut ServiceSpec)) -> World {
 
 /// Stores a secret of the stack, or its next content.
 fn store(world: &mut World, content: &str) {
+    store_as(world, 1, "password", content);
+}
+
+fn store_as(world: &mut World, id: u128, name: &str, content: &str) {
     let at = world.facts.wall;
-    let id = FileId::new(FileKind::Secret, 1);
+    let id = FileId::new(FileKind::Secret, id);
     let new = || File {
         id,
         version: 0,
         created: at,
         updated: at,
         spec: FileSpec {
-            name: "password".to_owned(),
+            name: name.to_owned(),
             labels: [(STACK_LABEL.to_owned(), STACK.to_owned())].into(),
             template: false,
         },
@@ -537,4 +543,40 @@ fn a_one_off_service_is_waited_for_and_never_rolled_back() {
     assert!(release(&world, id).is_open());
     world.run(40);
     assert_eq!(release(&world, id).phase, Phase::Succeeded);
+}
+
+#[test]
+fn a_rollback_returns_many_services_and_secrets_with_few_entries() {
+    const COUNT: u128 = 30;
+    let names = Vec::from_iter((0..COUNT).map(|number| format!("s{number}")));
+    let mut spec = shop();
+    let db = spec.members[0].clone();
+    spec.members.extend(names.iter().map(|name| Member {
+        name: name.clone(),
+        ..db.clone()
+    }));
+
+    let mut world = with_shop(|_| {});
+    for (image, content, web) in [("works", "old", "works"), ("works-too", "new", "crashes")] {
+        world.release_entries = 0;
+        let id = start(&mut world, spec.clone());
+        let mut staged = Vec::new();
+        for (number, name) in (1..).zip(&names) {
+            store_as(&mut world, number, name, content);
+            let mut service = with_image(&world, name, image);
+            if service.base.is_none() {
+                service.id = ServiceId::new(2000 + number);
+            }
+            staged.push(service);
+        }
+        staged.push(with_image(&world, "web", web));
+        submit(&mut world, id, staged);
+        world.run(120);
+    }
+
+    assert!(names.iter().all(|name| image(&world, name) == "works"));
+    assert!(world.state.files().all(|file| file.newest() == 3));
+    let entries = BTreeSet::from_iter(world.state.files().map(|file| file.version));
+    assert_eq!(entries.len(), 1);
+    assert!(world.release_entries < 15, "{}", world.release_entries);
 }

@@ -48,6 +48,8 @@ pub(crate) struct World {
     pub(crate) shutting_down: BTreeSet<NodeId>,
     /// The size of the largest entry so far.
     pub(crate) largest_entry: usize,
+    /// The number of entries so far that have changed a release.
+    pub(crate) release_entries: usize,
     tracker: Tracker,
 }
 
@@ -78,6 +80,7 @@ impl World {
             stalled: BTreeSet::new(),
             shutting_down: BTreeSet::new(),
             largest_entry: 0,
+            release_entries: 0,
             tracker: Tracker::default(),
         };
         world.change(Change::PutCluster(Arc::new(Cluster {
@@ -113,6 +116,8 @@ impl World {
 
     pub(crate) fn apply(&mut self, mut entry: Entry) -> crate::state::Outcome {
         (entry.time, entry.wall) = (self.facts.now, self.facts.wall);
+        let is_release = |change: &Change| matches!(change, Change::Stack(_));
+        self.release_entries += usize::from(entry.changes.iter().any(is_release));
         if entry.changes.iter().any(Change::applies_last) {
             let bytes = encode_entry(&entry);
             self.largest_entry = self.largest_entry.max(bytes.len());
