@@ -276,6 +276,7 @@ impl Builds for BuildsService {
         });
         let platform = wording.platform(&message.platform)?.unwrap_or_default();
         let mut options = options(message, platform, &tags).map_err(Status::invalid_argument)?;
+        options.has_partial_context = std::mem::take(&mut first.is_partial);
         options.networks = Some(Arc::new(self.node.standalone()));
         let (events, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut leased = self.builder()?.with_lease();
@@ -350,6 +351,7 @@ fn responses(
 fn status(error: BuildError) -> Status {
     match error {
         BuildError::Invalid(text) => Status::invalid_argument(text),
+        BuildError::NeedsWholeContext => Status::out_of_range(error.to_string()),
         BuildError::Failed(_) | BuildError::Cancelled => Status::aborted(error.to_string()),
     }
 }
@@ -381,6 +383,7 @@ fn options(
         no_cache: message.no_cache,
         network: message.network.as_str().into(),
         networks: None,
+        has_partial_context: false,
         platform,
         limits: Limits {
             memory: limits.memory,
@@ -407,7 +410,10 @@ fn context(first: wire::BuildInput, rest: Streaming<wire::BuildInput>) -> Contex
     let chunks = stream::unfold(Some(inputs), |inputs| async move {
         let mut inputs = inputs?;
         Some(match inputs.next().await {
-            Some(Ok(input)) => (Ok(input.context), (!input.end).then_some(inputs)),
+            Some(Ok(input)) => {
+                let is_last = input.end || input.is_partial;
+                (Ok(input.context), (!is_last).then_some(inputs))
+            }
             _ => (Err(io::Error::other("the client stopped sending it")), None),
         })
     });

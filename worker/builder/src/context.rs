@@ -8,16 +8,23 @@ use std::path::{Path, PathBuf};
 use skep_image::layer_tar::{Entry, LayerTar};
 
 use crate::ignore::Ignore;
+use crate::needed::Needed;
 use crate::scratch::cannot;
 
 /// The name of the file that lists what is left out of a context.
 pub const IGNORE_FILE: &str = ".dockerignore";
 
-/// Writes the files of `directory` that `ignore` keeps as a tar stream, owned by root. Links are not followed. Blocks.
+/// Writes the files of `directory` that `ignore` keeps, or `only` some of them, as a tar stream. They are owned by root.
+/// Links are not followed. Blocks.
 ///
 /// # Errors
 /// Names a file that cannot be read.
-pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Result<()> {
+pub fn pack(
+    directory: &Path,
+    ignore: &Ignore,
+    only: Option<&Needed>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
     let mut archive = LayerTar::with_exact_times(output);
     let mut pending = vec![(PathBuf::new(), false)];
     // Excluded directories, each of which is written before the first file that an exception keeps in it.
@@ -31,6 +38,9 @@ pub fn pack(directory: &Path, ignore: &Ignore, output: &mut dyn Write) -> io::Re
         for file in entries {
             let file = file?;
             let (path, source) = (parent.join(file.file_name()), file.path());
+            if only.is_some_and(|needed| !needed.has(&path)) {
+                continue;
+            }
             let name = path.to_string_lossy();
             let is_excluded = ignore.excludes(&name);
             let is_dir = file.file_type()?.is_dir();

@@ -11,6 +11,9 @@ pub enum BuildError {
     /// A step failed, or the node could not store its result.
     #[error("{0}")]
     Failed(String),
+    /// The context is partial, and the Dockerfile does not tell all that the build reads.
+    #[error("an ONBUILD trigger needs the whole build context")]
+    NeedsWholeContext,
     /// The daemon is stopping.
     #[error("the build was cancelled; finished steps stay cached")]
     Cancelled,

@@ -20,6 +20,7 @@ pub mod git;
 mod graph;
 mod ignore;
 mod limits;
+mod needed;
 mod options;
 mod pattern;
 mod scratch;
@@ -65,6 +66,7 @@ pub use error::BuildError;
 pub use graph::base_images;
 pub use ignore::Ignore;
 pub use limits::Limits;
+pub use needed::Needed;
 pub use options::{BaseImages, Context, Endpoint, Event, Network, Networks, Options};
 
 #[cfg(feature = "steps")]

@@ -24,6 +24,8 @@ pub struct Options {
     pub dockerfile: String,
     /// The Dockerfile, if it is not to be read from the context.
     pub dockerfile_text: Option<Vec<u8>>,
+    /// The context has only the files that the Dockerfile names.
+    pub has_partial_context: bool,
     /// The stage to build; by default the last one.
     pub target: Option<String>,
     /// Values for `ARG` instructions.

@@ -19,6 +19,7 @@ use crate::dockerfile::{self, Instruction};
 use crate::error::BuildError;
 use crate::graph::{Graph, Origin};
 use crate::job::{Job, Outcome};
+use crate::needed;
 use crate::options::{Event, Network};
 use crate::plan::{Action, Arguments, Settings};
 use crate::view::View;
@@ -270,6 +271,11 @@ impl Stages<'_> {
             }
             Ok(false)
         })?;
+        if self.job.options.has_partial_context && steps.iter().any(needed::reads_context) {
+            self.failure.get_or_init(|| BuildError::NeedsWholeContext);
+            self.job.waiter.cancel.cancel();
+            return None;
+        }
         steps.extend(stage.instructions.iter().cloned());
         for (number, step) in (2..).zip(&steps) {
             self.step(step, (index, number, steps.len() + 1), &mut |id| {

@@ -200,7 +200,7 @@ fn an_archive_brings_its_dockerfile_and_must_be_complete() {
     rig.write("sub/File", "FROM scratch\nCOPY . /c");
     rig.write(".dockerignore", "sub/File\n.dockerignore");
     let mut archive = Vec::new();
-    context::pack(&rig.path(""), &Ignore::default(), &mut archive).unwrap();
+    context::pack(&rig.path(""), &Ignore::default(), None, &mut archive).unwrap();
     let build = |dockerfile: &str, chunks| {
         let options = Options {
             dockerfile: dockerfile.into(),

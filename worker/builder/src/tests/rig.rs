@@ -112,10 +112,13 @@ impl Rig {
     pub fn start(&self, dockerfile: &str, options: Options) -> Running {
         let rules = fs::read(self.path(".dockerignore")).unwrap_or_default();
         let (ignore, mut archive) = (Ignore::parse("rules", &rules).unwrap(), Vec::new());
-        context::pack(&self.path(""), &ignore, &mut archive).unwrap();
+        // As in the client, except that it would send all files after a refusal.
+        let needed = crate::Needed::find(dockerfile.as_bytes(), &self.path(""));
+        context::pack(&self.path(""), &ignore, needed.as_ref(), &mut archive).unwrap();
         let options = Options {
             dockerfile: "Dockerfile".into(),
             dockerfile_text: Some(dockerfile.into()),
+            has_partial_context: needed.is_some(),
             ..options
         };
         self.send(options, vec![Ok(archive.into())])

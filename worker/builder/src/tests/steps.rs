@@ -174,3 +174,14 @@ fn stages_and_the_image_count_toward_limits() {
         assert!(error.contains(reason), "{error}");
     }
 }
+
+#[test]
+fn a_trigger_that_reads_a_partial_context_asks_for_all_of_it() {
+    let rig = Rig::new();
+    rig.write("a", "");
+    let built = rig.build("FROM box AS base\nONBUILD COPY . /app\nFROM base");
+    assert_eq!(
+        built.result.err(),
+        Some(crate::BuildError::NeedsWholeContext)
+    );
+}

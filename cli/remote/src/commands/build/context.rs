@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use anyhow::{Context as _, bail};
-use skep_builder::Ignore;
 use skep_builder::context::{IGNORE_FILE, is_tar, pack};
 use skep_builder::git::{Checkout, Repository};
+use skep_builder::{Ignore, Needed};
 use skep_fs::input;
 use skep_proto::limits::DOCKERFILE;
 use skep_proto::wire;
@@ -30,11 +30,22 @@ pub(crate) struct Inputs {
     pub checkout: Option<Checkout>,
 }
 
+#[derive(Clone)]
 pub(crate) enum Context {
     Empty,
     Directory(PathBuf, Ignore),
     /// The standard input, of which these bytes were read already.
     Archive(Vec<u8>),
+}
+
+impl Inputs {
+    /// Returns the part of the context that the Dockerfile names, unless it may need all.
+    pub(crate) fn needed(&self) -> Option<Needed> {
+        let Context::Directory(path, _) = &self.context else {
+            return None;
+        };
+        Needed::find(self.dockerfile_text.as_ref()?, path)
+    }
 }
 
 /// Reads what `PATH` and `--file` name.
@@ -181,35 +192,30 @@ fn from_stdin(file: Option<&Path>) -> anyhow::Result<Inputs> {
 
 /// Returns the messages of a build request, and a place for the error that ends them early.
 pub(crate) fn send(
-    options: wire::BuildOptions,
-    contexts: Vec<String>,
-    node_platform: String,
+    mut first: wire::BuildInput,
     context: Context,
+    only: Option<Needed>,
 ) -> (ReceiverStream<wire::BuildInput>, Arc<OnceLock<String>>) {
     let (sender, receiver) = mpsc::channel(4);
     let failure = Arc::new(OnceLock::new());
     let reported = Arc::clone(&failure);
     // Not a task of the runtime, which would wait at exit for a read of the standard input.
     std::thread::spawn(move || {
-        let first = wire::BuildInput {
-            options: Some(options),
-            contexts,
-            node_platform,
-            ..Default::default()
-        };
+        first.is_partial = only.is_some();
         // If the daemon has closed the stream, its response says why.
         drop(sender.blocking_send(first));
         let mut output = BufWriter::with_capacity(CHUNK, ChunkWriter(&sender));
         let written = match context {
             Context::Empty => output.write_all(&EMPTY_ARCHIVE),
-            Context::Directory(path, ignore) => pack(&path, &ignore, &mut output),
+            Context::Directory(path, ignore) => pack(&path, &ignore, only.as_ref(), &mut output),
             Context::Archive(head) => {
                 io::copy(&mut head.as_slice().chain(io::stdin()), &mut output).map(drop)
             }
         };
         match written.and_then(|()| output.flush()) {
             Ok(()) => drop(sender.blocking_send(wire::BuildInput {
-                end: true,
+                end: only.is_none(),
+                is_partial: only.is_some(),
                 ..Default::default()
             })),
             Err(_) if sender.is_closed() => {}

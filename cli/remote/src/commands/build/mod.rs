@@ -10,7 +10,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use anyhow::{Context, anyhow};
-use skep_client::{Code, Responses, rpc};
+use skep_builder::Needed;
+use skep_client::{Code, Responses, RpcError, rpc};
 use skep_fs::input;
 use skep_image::ImagePlatform;
 use skep_proto::image::{Digest, familiar, split_registry};
@@ -79,6 +80,7 @@ pub(super) async fn image(
         let content = content.with_context(|| format!("cannot read the secret {}", secret.id))?;
         secrets.insert(secret.id.clone(), content);
     }
+    let needed = inputs.needed();
     let host = |(name, address): &(String, _)| format!("{name}:{}", address_text(*address));
     let mut options = wire::BuildOptions {
         tags: args.tags.clone(),
@@ -105,30 +107,53 @@ pub(super) async fn image(
     } else {
         args.progress
     };
-    let mut progress = BuildProgress::new(form);
     let _checkout = inputs.checkout;
     let contexts = contexts
         .iter()
         .map(|(name, image)| format!("{name}={image}"));
-    let (messages, unsent) = context::send(
-        options,
-        contexts.collect(),
-        node_platform.to_owned(),
-        inputs.context,
-    );
-    let following = async {
-        let responses = client.exchange(rpc::BUILD_ANYWHERE, messages).await?;
-        follow(responses, &mut progress).await
+    let first = wire::BuildInput {
+        options: Some(options),
+        contexts: contexts.collect(),
+        node_platform: node_platform.to_owned(),
+        ..Default::default()
     };
-    match following.await {
-        Ok(digest) => {
-            let names = args.tags.iter().map(|tag| format!(" {}", familiar(tag)));
-            progress.line(&format!("Built {digest}{}", names.collect::<String>()));
-            Ok(digest)
-        }
-        Err(error) => {
+    send(client, first, inputs.context, needed, form).await
+}
+
+/// Sends a build with the `needed` part of its context, and again with all of it if the daemon needs that.
+async fn send(
+    client: &Client,
+    first: wire::BuildInput,
+    context: context::Context,
+    mut needed: Option<Needed>,
+    form: ProgressArg,
+) -> anyhow::Result<Digest> {
+    loop {
+        let mut progress = BuildProgress::new(form);
+        let is_partial = needed.is_some();
+        let (messages, unsent) = context::send(first.clone(), context.clone(), needed.take());
+        let mut has_started = false;
+        let following = async {
+            let responses = client.exchange(rpc::BUILD_ANYWHERE, messages).await?;
+            follow(responses, &mut progress, &mut has_started).await
+        };
+        let error = match following.await {
+            Ok(digest) => {
+                let tags = first.options.iter().flat_map(|options| &options.tags);
+                let names = tags.map(|tag| format!(" {}", familiar(tag)));
+                progress.line(&format!("Built {digest}{}", names.collect::<String>()));
+                return Ok(digest);
+            }
+            Err(error) => error,
+        };
+
+        // Release 0.4 takes a partial context for one that was cut off.
+        let code = error.downcast_ref::<RpcError>().map(|error| error.code);
+        let needs_all =
+            code == Some(Code::OutOfRange) || code == Some(Code::Aborted) && !has_started;
+        if !(is_partial && needs_all) {
             progress.failed();
-            Err(unsent.get().map_or(error, |reason| anyhow!("{reason}")))
+            return Err(unsent.get().map_or(error, |reason| anyhow!("{reason}")));
         }
     }
 }
@@ -150,6 +175,7 @@ fn limits(args: &LimitArgs) -> wire::BuildLimits {
 async fn follow(
     mut responses: Responses<wire::BuildProgress>,
     progress: &mut BuildProgress,
+    has_started: &mut bool,
 ) -> anyhow::Result<Digest> {
     loop {
         let next = responses
@@ -162,6 +188,7 @@ async fn follow(
             })?;
         let next =
             next.context("the daemon stopped during the build; finished steps stay cached")?;
+        *has_started = true;
         match next.event {
             Some(Event::Started(step)) => progress.started(&step),
             Some(Event::Output(output)) => progress.output(&output),
