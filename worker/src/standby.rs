@@ -11,6 +11,7 @@ use futures_util::future::BoxFuture;
 use skep_netd::LinuxKernel;
 use skep_netd::standby::{self, Feed, HEARTBEAT, Supervisors};
 use skep_proto::ids::TaskId;
+use skep_proto::tick;
 use skep_runtime::runtime::Supervisor;
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
@@ -60,12 +61,18 @@ async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) 
         .spawn()?;
     let mut input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
 
-    while let Some(lines) = feed.next_lines() {
+    let mut next = feed.next_lines();
+    let mut due = tick::next(HEARTBEAT);
+    while let Some(lines) = next {
         input.write_all(&lines).await?;
-        tokio::select! {
-            () = skep_proto::tick::wait(HEARTBEAT) => {}
-            () = feed.until_outdated() => {}
-        }
+        next = tokio::select! {
+            biased;
+            () = tokio::time::sleep_until(due) => {
+                due = tick::next(HEARTBEAT);
+                feed.next_lines()
+            }
+            () = feed.until_outdated() => feed.urgent_lines(),
+        };
     }
     Ok(())
 }

@@ -75,8 +75,22 @@ impl Feed {
 
     /// Returns a heartbeat, after whatever has changed since the last call. Returns `None` once netd is closed.
     pub fn next_lines(&mut self) -> Option<Vec<u8>> {
+        self.lines(true)
+    }
+
+    /// Like [`Self::next_lines`], after [`Self::until_outdated`]. The DNS records of known networks wait for the next
+    /// heartbeat, as those of other nodes do: they are sent whole, and a scale-up has many new backends.
+    pub fn urgent_lines(&mut self) -> Option<Vec<u8>> {
+        let has_new_network = self.view.borrow().as_ref().is_some_and(|current| {
+            let mut networks = current.assigned.networks.iter();
+            networks.any(|network| !self.networks.contains(&network.id))
+        });
+        self.lines(has_new_network)
+    }
+
+    fn lines(&mut self, with_names: bool) -> Option<Vec<u8>> {
         let mut messages = Vec::new();
-        if self.directory.has_changed().ok()? {
+        if self.directory.has_changed().ok()? && with_names {
             let directory = Arc::clone(&self.directory.borrow_and_update());
             messages.push(Message::Names(directory.to_stored()));
         }

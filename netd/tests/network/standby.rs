@@ -34,8 +34,13 @@ fn the_feed_starts_with_the_first_task_and_is_outdated_only_by_a_new_node_networ
         world.add_endpoint(NET, 4, WEB, 0);
         world.apply().await;
         assert!(is_outdated(&feed));
-        feed.next_lines().unwrap();
+        let urgent = String::from_utf8(feed.urgent_lines().unwrap()).unwrap();
+        assert!(
+            urgent.contains("Beacons") && !urgent.contains("Names"),
+            "{urgent}"
+        );
         assert!(!is_outdated(&feed));
+        assert!(feed.next_lines().unwrap().starts_with(b"{\"Names\""));
 
         world.view.nodes.push(second_node);
         world.apply().await;
