@@ -85,7 +85,7 @@ impl VolumesRpc for VolumesService {
             volumes.create(name.as_deref(), plugin, &options, &labels)
         };
         let made = self.on_volumes(create).await?;
-        self.node.volume_changed(made.name.clone()).await;
+        self.node.report_volumes(Some(made.name.clone())).await;
         Ok(Response::new(shown(made)))
     }
 
@@ -115,10 +115,9 @@ impl VolumesRpc for VolumesService {
         request: Request<wire::RemoveVolumeRequest>,
     ) -> Result<Response<wire::RemoveVolumeAnswer>, Status> {
         let name = request.into_inner().name;
-        let removed = name.clone();
-        self.on_volumes(move |volumes| volumes.remove(&removed))
+        self.on_volumes(move |volumes| volumes.remove(&name))
             .await?;
-        self.node.volume_changed(name).await;
+        self.node.volume_removed().await;
         Ok(Response::new(wire::RemoveVolumeAnswer {}))
     }
 
@@ -154,11 +153,10 @@ impl VolumesRpc for VolumesService {
         let mut rest = request.into_inner();
         let first = chunks::first(&mut rest).await?;
         let name = first.name.clone();
-        let restored = name.clone();
         let mut archive = chunks::reader(first, rest, |it| (it.bytes.into(), it.failure));
-        let restore = move |volumes: &Volumes| volumes.restore(&restored, &mut archive);
+        let restore = move |volumes: &Volumes| volumes.restore(&name, &mut archive);
         let skipped_attributes = self.on_volumes(restore).await?;
-        self.node.volume_changed(name).await;
+        self.node.report_volumes(None).await;
         Ok(Response::new(wire::RestoreVolumeAnswer {
             skipped_attributes,
         }))

@@ -69,6 +69,7 @@ impl Node {
             store,
             registries,
             volumes,
+            unreported_removals: Default::default(),
             phase: Mutex::new(Phase::Inactive),
             builder: std::sync::OnceLock::new(),
             user_service: RwLock::new(None),

@@ -44,6 +44,8 @@ pub struct Node {
     pub(super) store: Store,
     pub(super) registries: Registries,
     pub(super) volumes: Volumes,
+    /// Removals of volumes that the managers are still to be told of.
+    pub(super) unreported_removals: std::sync::atomic::AtomicUsize,
     pub(super) network: NodeNetwork,
     pub(super) standalone: Standalone,
     pub(crate) backups: Backups,

@@ -113,7 +113,7 @@ mod tests {
     fn the_report_of_a_change_reads_no_other_volume() {
         let directory = tempfile::tempdir().unwrap();
         let volumes = Volumes::open(directory.path()).unwrap();
-        for name in ["a", "b", "c"] {
+        for name in ["v1", "v2", "v3"] {
             let created = volumes.create(Some(name), None, &BTreeMap::new(), &BTreeMap::new());
             assert_eq!(
                 created.unwrap().name,
@@ -122,9 +122,9 @@ mod tests {
         }
 
         // Only a listing that reads this volume can miss it.
-        fs::remove_dir_all(directory.path().join("a")).unwrap();
-        volumes.remove("b").unwrap();
-        assert_eq!(volumes.names_after("b").unwrap(), ["a", "c"]);
-        assert_eq!(volumes.names().unwrap(), ["c"]);
+        fs::remove_dir_all(directory.path().join("v1")).unwrap();
+        volumes.remove("v2").unwrap();
+        assert_eq!(volumes.names_after("v2").unwrap(), ["v1", "v3"]);
+        assert_eq!(volumes.names().unwrap(), ["v3"]);
     }
 }
