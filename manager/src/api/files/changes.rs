@@ -113,3 +113,77 @@ pub(in crate::api) fn users(state: &State, file: &File) -> Vec<String> {
     let users = state.users_of_file(file.id).chain(routed);
     Vec::from_iter(BTreeSet::from_iter(users.map(|it| it.spec.name.clone())))
 }
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::ids::SecretId;
+    use skep_proto::spec::FileUse;
+
+    use super::*;
+    use crate::problems::tests::world::{World, spec};
+
+    /// Returns the bytes that are allocated to check each secret of a service that has `count` of them.
+    fn bytes_to_check(count: u128) -> u64 {
+        let mut world = World::new();
+        let mut web = spec("web", "works");
+        let content = Content::new(b"same".to_vec());
+        for number in 0..count {
+            let (id, name) = (SecretId::new(number), format!("key{number}"));
+            let file = File {
+                id: id.into(),
+                version: 0,
+                created: world.facts.wall,
+                updated: world.facts.wall,
+                spec: FileSpec {
+                    name: name.clone(),
+                    labels: Default::default(),
+                    template: false,
+                },
+                revisions: vec![revision(1, &content, Rotation::Rolling)],
+            };
+            world.change(Change::PutFile {
+                file: Arc::new(file),
+                content: Some(content.clone()),
+            });
+            web.task.container.secrets.push(FileUse {
+                id,
+                target: format!("/run/secrets/{name}"),
+                name,
+                uid: 0,
+                gid: 0,
+                mode: 0o444,
+                revision: Some(1),
+            });
+        }
+        world.create(web);
+        world.run(2);
+
+        let state = &world.state;
+        let counted = allocation_counter::measure(|| {
+            for file in state.files() {
+                let request = RotateOptions {
+                    request: RequestId::new(0),
+                    kind: file.id.kind(),
+                    reference: file.spec.name.clone(),
+                    content: content.clone(),
+                    rotation: Rotation::Rolling,
+                    labels: Some(Default::default()),
+                    run: RunMode::Try,
+                    changing: Vec::new(),
+                };
+                check_user_templates(state, file.id, &request).unwrap();
+                check_no_held_update(state, file.id, &request).unwrap();
+                assert!(behind(state, file.id, &request).is_empty());
+                assert_eq!(state.tasks_with(file.id, 1), 1);
+            }
+        });
+        counted.bytes_total
+    }
+
+    #[test]
+    fn the_check_of_a_secret_does_not_resolve_the_others() {
+        // A list of all 100 takes several kilobytes each time.
+        let bytes = bytes_to_check(100);
+        assert!(bytes <= 100 * 1000, "{bytes}");
+    }
+}
