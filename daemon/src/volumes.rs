@@ -85,7 +85,7 @@ impl VolumesRpc for VolumesService {
             volumes.create(name.as_deref(), plugin, &options, &labels)
         };
         let made = self.on_volumes(create).await?;
-        self.node.volumes_changed().await;
+        self.node.report_volumes(Some(made.name.clone())).await;
         Ok(Response::new(shown(made)))
     }
 
@@ -156,7 +156,7 @@ impl VolumesRpc for VolumesService {
         let mut archive = chunks::reader(first, rest, |it| (it.bytes.into(), it.failure));
         let restore = move |volumes: &Volumes| volumes.restore(&name, &mut archive);
         let skipped_attributes = self.on_volumes(restore).await?;
-        self.node.volumes_changed().await;
+        self.node.report_volumes(None).await;
         Ok(Response::new(wire::RestoreVolumeAnswer {
             skipped_attributes,
         }))

@@ -30,8 +30,7 @@ impl Node {
         }
     }
 
-    /// Like [`Self::volumes_changed`], but reports once for all the removals of a prune that follow each other quickly.
-    /// Each report reads every volume.
+    /// Reports once for all the removals of a prune that follow each other quickly. Each report is a change of the cluster.
     pub(crate) async fn volume_removed(self: &Arc<Self>) {
         if self.unreported_removals.fetch_add(1, Ordering::SeqCst) > 0 {
             return;
@@ -43,7 +42,7 @@ impl Node {
             let mut reported = Some(reported);
             loop {
                 let covered = node.unreported_removals.load(Ordering::SeqCst);
-                node.volumes_changed().await;
+                node.report_volumes(None).await;
                 reported.take().map(|sender| sender.send(()));
 
                 tokio::time::sleep(REPORT_INTERVAL).await;
@@ -60,10 +59,11 @@ impl Node {
         first_report.await.ok();
     }
 
-    /// Reports this node's current volumes to the managers.
-    pub async fn volumes_changed(&self) {
+    /// Reports this node's current volumes to the managers. If only one was `added`, the others are not read.
+    pub async fn report_volumes(&self, added: Option<String>) {
         let volumes = self.volumes.clone();
-        let names = tokio::task::spawn_blocking(move || volumes.names()).await;
+        let list = move || added.map_or_else(|| volumes.names(), |name| volumes.names_after(&name));
+        let names = tokio::task::spawn_blocking(list).await;
         let Ok(Ok(names)) = names else {
             tracing::warn!("cannot list this node's volumes");
             return;
