@@ -44,7 +44,7 @@ jobs:
           SKEP_TOKEN: ${{ secrets.SKEP_TOKEN }}
         run: |
           code=0
-          skep service update --image "$IMAGE" --timeout 5m --output lines \
+          skep service update --image "$IMAGE" --timeout 5m --format lines \
             --reason "$GITHUB_WORKFLOW $GITHUB_RUN_ID" "$SERVICE" || code=$?
           case $code in
             0) echo "::notice::$SERVICE runs $IMAGE" ;;

@@ -37,7 +37,7 @@ rollout:
     - skep service update --plan --image "$IMAGE" "$SERVICE" || { code=$?; [ $code -eq 2 ] || exit $code; }
     - |
       code=0
-      skep service update --image "$IMAGE" --timeout 5m --output lines \
+      skep service update --image "$IMAGE" --timeout 5m --format lines \
         --reason "job $CI_JOB_ID" "$SERVICE" || code=$?
       case $code in
         0) echo "$SERVICE runs $IMAGE" ;;

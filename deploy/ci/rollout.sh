@@ -24,7 +24,7 @@ else
 fi
 
 code=0
-skep service update --image "$image" "$@" --output lines \
+skep service update --image "$image" "$@" --format lines \
     --reason "rollout.sh by $(id -un)" "$service" || code=$?
 case $code in
     0) echo "$service runs $image" ;;

@@ -37,6 +37,11 @@ use reach::{Kind, Reach};
 
 type Labels = BTreeMap<String, String>;
 
+/// The entries of `--allow` that a token would need.
+#[derive(Default)]
+#[must_use]
+pub(crate) struct Lacking(BTreeSet<Reach>);
+
 /// What the caller of a request may see and change. Only a stack token is limited here.
 #[derive(Clone, Copy)]
 pub(crate) struct Access<'a> {
@@ -236,6 +241,11 @@ impl<'a> Access<'a> {
     }
 
     pub fn check_network(&self, spec: &NetworkSpec) -> Result<(), Status> {
+        self.check_reach(self.network_reach(spec)?)
+    }
+
+    /// Fails if no entry of `--allow` could permit a new network.
+    fn network_reach(&self, spec: &NetworkSpec) -> Result<Option<Reach>, Status> {
         // Without `..`, so that a new field needs a decision.
         let NetworkSpec {
             name,
@@ -253,20 +263,45 @@ impl<'a> Access<'a> {
         self.require(!(self.is_limited() && *ingress), "the ingress network")?;
 
         let has_addresses = subnet.is_some() || gateway.is_some() || ip_range.is_some();
-        self.check_reach(has_addresses.then(|| Reach::new(Kind::Setting, "subnet")))
+        Ok(has_addresses.then(|| Reach::new(Kind::Setting, "subnet")))
+    }
+
+    /// Returns what it lacks for the new networks and the builds of a deploy. [`Self::check_specs`] refuses that.
+    pub fn lacking_beside_specs<'s>(
+        &self,
+        networks: impl IntoIterator<Item = &'s NetworkSpec>,
+        build_tags: &[String],
+        build_networks: &[String],
+    ) -> Result<Lacking, Status> {
+        let mut wanted = BTreeSet::new();
+        if self.is_limited() {
+            for spec in networks {
+                wanted.extend(self.network_reach(spec)?);
+            }
+            limits::filters("build tags", build_tags)?;
+            limits::filters("build networks", build_networks)?;
+            wanted.extend(build_tags.iter().filter_map(|tag| self.build_reach(tag)));
+            wanted.extend(
+                build_networks
+                    .iter()
+                    .map(|name| builds::network_reach(name)),
+            );
+        }
+        wanted.retain(|reach| !self.allows(reach));
+        Ok(Lacking(wanted))
     }
 
     /// Checks a spec that is new or replaces that of `old`.
     pub fn check_spec(&self, spec: &ServiceSpec, old: Option<&Service>) -> Result<(), Status> {
-        self.check_specs([(spec, old)])
+        self.check_specs([(spec, old)], Lacking::default())
     }
 
     /// Checks the specs of a deploy, each with its old service. One refusal names all that the token lacks.
     pub fn check_specs<'s>(
         &self,
         specs: impl IntoIterator<Item = (&'s ServiceSpec, Option<&'s Service>)>,
+        Lacking(mut lacking): Lacking,
     ) -> Result<(), Status> {
-        let mut lacking = BTreeSet::new();
         for (spec, old) in specs.into_iter().take_while(|_| self.is_limited()) {
             lacking.append(&mut self.lacking_for(spec, old)?);
         }
@@ -317,6 +352,12 @@ impl<'a> Access<'a> {
     /// Checks that it may read the history of a stack, and run its images.
     pub fn check_releases(&self, stack: &str) -> Result<(), Status> {
         self.check_reach((!self.covers(stack)).then(|| Reach::new(Kind::Releases, stack)))
+    }
+
+    /// Checks that it may restore the backups with this service's name. Even those of its own service need an entry, because
+    /// another stack or cluster may have had that name.
+    pub fn check_backups(&self, service: &str) -> Result<(), Status> {
+        self.check_reach(Some(Reach::new(Kind::Backups, service)))
     }
 
     /// Checks that it may run an image, or build on it.

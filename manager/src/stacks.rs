@@ -8,12 +8,14 @@ mod files;
 pub(crate) mod forward;
 pub(crate) mod history;
 pub(crate) mod migrations;
+pub(crate) mod refresh;
 mod removal;
 pub(crate) mod requests;
 pub(crate) mod rollback;
 #[cfg(test)]
 mod tests;
 mod verdict;
+pub(crate) mod volumes;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -60,7 +62,9 @@ impl Pass<'_> {
             .iter()
             .filter(|release| release.phase == Phase::Queued);
         let next = queue.clone().next();
-        if let Some(abandoned) = queue.find(|release| self.is_silent(release, LEASE)) {
+        if let Some(abandoned) =
+            queue.find(|release| release.spec.refreshes.is_none() && self.is_silent(release, LEASE))
+        {
             return Some(self.close(Release::clone(abandoned), Phase::Unchanged, Vec::new()));
         }
 
@@ -89,7 +93,9 @@ impl Pass<'_> {
                 .or_else(|| self.expire(active, next.is_some()));
         }
 
-        let must_finish = active.spec.atomic || active.phase == Phase::RollingBack;
+        let must_finish = active.spec.atomic
+            || active.spec.refreshes.is_some()
+            || active.phase == Phase::RollingBack;
         let gives_way = next.is_some_and(|next| {
             !must_finish || self.has_come(next.requested.max(active.renewed).after(UNATTENDED_WAIT))
         });
@@ -120,6 +126,9 @@ impl Pass<'_> {
         }
         let mut release = queued.clone();
         release.before = history::versions(self.state, queued);
+        if release.spec.refreshes.is_some() {
+            refresh::submit(self.state, &mut release);
+        }
         release.phase = match release.spec.rollback_to {
             Some(_) => Phase::RollingBack,
             None => Phase::Applying,

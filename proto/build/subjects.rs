@@ -12,7 +12,8 @@ const NAMES: &str = "reference references name service stack job node host targe
 /// The fields whose messages are searched too.
 const NESTED: &str = "spec start source directory image options";
 const ENUMS: &str = "kind action step rotate availability role";
-const FLAGS: &str = "force rotate privileged suspended enabled disable detach drill atomic prune";
+const FLAGS: &str =
+    "force rotate privileged suspended enabled disable detach drill atomic prune delete_volumes";
 const NUMBERS: &str = "port rollback_to replicas";
 const PREVIEWS: &str = "only_try dry_run";
 const MAX_DEPTH: usize = 2;
@@ -57,7 +58,7 @@ impl Types<'_> {
             let is_in = |list: &str| list.split(' ').any(|known| known == name);
             let kind = match field.r#type() {
                 Type::String if is_in(NAMES) => "Name".to_owned(),
-                Type::String if name == "args" => "Program".to_owned(),
+                Type::String if name == "args" || name == "script" => "Program".to_owned(),
                 Type::Uint32 | Type::Uint64 if is_in(NUMBERS) => format!("Number({name:?})"),
                 Type::Bool if is_in(PREVIEWS) => "Preview".to_owned(),
                 Type::Bool if is_in(FLAGS) => format!("Flag({name:?})"),

@@ -19,7 +19,7 @@ const COMMANDS: [&str; 3] = [
     "skep.backup-drill-command",
 ];
 /// The labels with which skep names what a container or a job belongs to.
-const IDENTITIES: [&str; 10] = [
+const IDENTITIES: [&str; 11] = [
     "skep.debugged-task",
     "skep.image",
     "skep.node.id",
@@ -29,6 +29,7 @@ const IDENTITIES: [&str; 10] = [
     "skep.service.name",
     "skep.task",
     "skep.task.name",
+    crate::option::IMAGE_PORT_LABEL,
     PLATFORM_LABEL,
 ];
 /// Parts of the names of other programs' labels that hold a credential or a command.

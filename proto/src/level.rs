@@ -37,6 +37,10 @@ pub enum Feature {
     Dns,
     /// The results of capacity drills are kept.
     CapacityDrills,
+    /// A restore runs a command on the data, and that of another service is followed by a release.
+    Refreshes,
+    /// A route without a port has that of its image.
+    ImagePorts,
 }
 
 impl Feature {
@@ -70,6 +74,8 @@ impl Feature {
             Self::HostFirewall => "applying the host's firewall",
             Self::Hooks => "a service with post_start or pre_stop",
             Self::CapacityDrills => "recording a capacity drill",
+            Self::Refreshes => "a command in a restore",
+            Self::ImagePorts => "a route without a port",
             Self::Dns => "a setting for DNS or a floating address",
         }
     }

@@ -21,7 +21,7 @@ pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, Dump, STACK_OPTIONS};
 pub use job::{JobOptions, Overlap, SCHEDULE};
 pub use labels::{ServiceLabels, ServiceOptions};
 pub use placement::{AFFINITY, AffinityRule, PlacementOptions};
-pub use routing::{ROUTE, RoutingOptions};
+pub use routing::{IMAGE_PORT_LABEL, ROUTE, RoutingOptions};
 pub use schedule::Schedule;
 pub use standby::{STANDBY, STANDBY_FAILOVER, StandbyOptions};
 pub use writers::{VOLUME_WRITERS, VolumeWriters};

@@ -51,7 +51,7 @@ pub struct Route {
     pub path: String,
     /// `None` for plain HTTP.
     pub tls: Option<Issuer>,
-    /// The port of the tasks; 0 for a route that only redirects.
+    /// The port of the tasks; 0 for a route that only redirects, or that [lacks it](Self::lacks_port).
     pub port: u16,
     /// The prefix is removed from the path.
     pub strip: bool,
@@ -92,14 +92,14 @@ impl Issuer {
 }
 
 impl Route {
-    /// Parses the value of the label.
+    /// Parses the value of the label, in which a route may leave its port to the image.
     ///
     /// # Errors
     /// Names the route that is invalid or contradicts another.
     pub fn list(text: &str) -> Result<Vec<Self>, String> {
         let (mut routes, mut urls, mut issuers) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
         for item in split_list(text) {
-            let route: Self = item.parse()?;
+            let route = Self::with_optional_port(item)?;
             if !urls.insert(route.url()) {
                 return Err(format!("{} is given twice", route.url()));
             }
@@ -117,6 +117,11 @@ impl Route {
             routes.push(route);
         }
         Ok(routes)
+    }
+
+    /// Whether it needs the port that the image exposes.
+    pub fn lacks_port(&self) -> bool {
+        self.port == 0 && self.options.redirects.is_empty()
     }
 
     /// Its scheme, host and path.
@@ -196,6 +201,20 @@ impl FromStr for Route {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let route = Self::with_optional_port(text)?;
+        if route.lacks_port() {
+            return Err(needs_port(&route.url()));
+        }
+        Ok(route)
+    }
+}
+
+fn needs_port(url: &str) -> String {
+    format!("{url} needs the port of the tasks, from 1 to 65535, as in {url},port=8000")
+}
+
+impl Route {
+    fn with_optional_port(text: &str) -> Result<Self, String> {
         let mut fields = options::split(text, ',').into_iter().map(str::trim);
         let url = fields.next().unwrap_or_default();
         let Some((scheme @ ("http" | "https"), rest)) = url.split_once("://") else {
@@ -219,10 +238,8 @@ impl FromStr for Route {
             }
         }
 
-        if route.port == 0 && (route.options.redirects.is_empty() || given.contains_key("port")) {
-            return Err(format!(
-                "{url} needs the port of the tasks, from 1 to 65535, as in {url},port=8000"
-            ));
+        if route.port == 0 && given.contains_key("port") {
+            return Err(needs_port(url));
         }
         if route.strip && route.path.is_empty() {
             return Err(format!("{url} has no path to strip"));
@@ -246,9 +263,7 @@ impl FromStr for Route {
         }
         Ok(route)
     }
-}
 
-impl Route {
     fn set(&mut self, key: &str, value: &str) -> Result<(), String> {
         match (key, value) {
             ("port", _) => self.port = value.parse().unwrap_or(0),

@@ -158,7 +158,7 @@ fn the_cause_of_a_problem_is_beside_it() {
         let page = open();
         page.shows(".release", "Stack next, release 1");
         page.shows("[data-problem=crash-loop]", "no database");
-        page.shows("[data-problem=crash-loop]", "skep task logs");
+        page.shows("[data-problem=crash-loop]", "skep service logs");
         page.go("services/api");
         page.shows("[data-problem=crash-loop] pre", "no database");
         page.shows("main", "restarting");

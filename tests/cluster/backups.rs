@@ -5,5 +5,6 @@ mod faults;
 mod harmless;
 mod proofs;
 pub(crate) mod site;
+mod staging;
 mod whole;
 mod workflow;

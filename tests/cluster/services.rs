@@ -7,6 +7,7 @@ pub mod one_node;
 pub mod programs;
 pub mod rebalance_autoscale;
 pub mod scheduling;
+pub mod stack_commands;
 pub mod stack_order;
 pub mod stacks;
 pub mod templates;

@@ -201,7 +201,7 @@ async fn holds_records_of_level_9(manager: &Manager) {
     let stack = "shop".to_owned();
     let listed = stacks.list_releases(wire::ListReleasesRequest {
         stack,
-        plan_rollback_to: None,
+        ..Default::default()
     });
     let releases = listed.await.expect("the releases").into_inner().releases;
     let releases = releases

@@ -90,6 +90,21 @@ impl ImageResolver for Resolver {
         .boxed()
     }
 
+    fn exposed_ports<'a>(
+        &'a self,
+        image: &'a str,
+        auth: Option<&'a RegistryAuth>,
+    ) -> BoxFuture<'a, Result<Vec<String>, Unresolved>> {
+        async move {
+            let reference = Reference::parse(image);
+            let reference = reference.map_err(|error| Unresolved::Withheld(error.to_string()))?;
+            let config = self.registries.configuration(&reference, auth).await;
+            let config = config.map_err(|error| Unresolved::Withheld(error.to_string()))?;
+            Ok(config.exposed_ports.into_keys().collect())
+        }
+        .boxed()
+    }
+
     fn clear_cache(&self) {
         self.confirmed.lock().clear();
     }

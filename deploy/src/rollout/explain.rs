@@ -79,7 +79,7 @@ async fn next_step(client: &Client, name: &str, result: &RolloutResult) -> Strin
     };
     match in_time(client.once().call(rpc::ROLLBACK_SERVICE, &dry_run)).await {
         Ok(Ok(_)) => format!(
-            "deploy a fixed version, or return to the last one with: skep rollout undo {name}"
+            "deploy a fixed version, or return to the last one with: skep service rollback {name}"
         ),
         _ => format!("deploy a fixed version; {attempts}"),
     }

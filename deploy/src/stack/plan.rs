@@ -11,6 +11,7 @@ use skep_proto::file::{File, FileId, FileKind, FileSpec};
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::image::ImageRef;
 use skep_proto::network::{Network, NetworkSpec, Predefined};
+use skep_proto::option::IMAGE_PORT_LABEL;
 use skep_proto::spec::{FileUse, NetworkUse, PLATFORM_LABEL, Platform, ServiceSpec};
 use skep_proto::time::WallTime;
 
@@ -342,7 +343,7 @@ impl Plan {
     /// exist.
     ///
     /// Values that a manager added to the current spec are kept unless the files override them: the digest of an image
-    /// whose name is unchanged, the platforms, and the force-update counter.
+    /// whose name is unchanged, its port, the platforms, and the force-update counter.
     pub fn bind(
         &self,
         wanted: &DesiredService,
@@ -390,6 +391,12 @@ impl Plan {
                 spec.task.platforms.clone_from(&old.platforms);
             }
             spec.task.force = old.force;
+            if let Some(port) = there.spec.labels.get(IMAGE_PORT_LABEL)
+                && spec.options().routing.needs_image_port
+            {
+                spec.labels
+                    .insert(IMAGE_PORT_LABEL.to_owned(), port.clone());
+            }
             spec.lost_after = spec.lost_after.or(there.spec.lost_after);
             spec.echoes.clone_from(&there.spec.echoes);
         }

@@ -7,6 +7,10 @@ use super::Access;
 use super::reach::{Kind, Reach};
 use crate::state::State;
 
+pub(super) fn network_reach(name: &str) -> Reach {
+    Reach::new(Kind::Setting, format!("build.network:{name}"))
+}
+
 /// The limits of a build that a stack token has requested.
 pub struct BuildAccess {
     state: State,
@@ -66,7 +70,6 @@ impl BuildAccess {
     /// # Errors
     /// Fails unless the token allows it.
     pub fn check_network(&self, name: &str) -> Result<(), Status> {
-        let reach = Reach::new(Kind::Setting, format!("build.network:{name}"));
-        Access::of(&self.state, &self.actor)?.check_reach(Some(reach))
+        Access::of(&self.state, &self.actor)?.check_reach(Some(network_reach(name)))
     }
 }

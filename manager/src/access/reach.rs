@@ -26,6 +26,8 @@ pub(super) enum Kind {
     Build,
     /// The history of another stack, and the images that it has run.
     Releases,
+    /// The data in the backups of a service, for a restore into the token's own.
+    Backups,
     Port,
     Host,
     Service,
@@ -34,7 +36,7 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Bind,
         Self::Volume,
         Self::Network,
@@ -44,6 +46,7 @@ impl Kind {
         Self::Image,
         Self::Build,
         Self::Releases,
+        Self::Backups,
         Self::Port,
         Self::Host,
         Self::Service,
@@ -62,6 +65,7 @@ impl Kind {
             Self::Image => "image",
             Self::Build => "build",
             Self::Releases => "releases",
+            Self::Backups => "backups",
             Self::Port => "port",
             Self::Host => "host",
             Self::Service => "service",
@@ -140,6 +144,7 @@ impl Reach {
             Kind::Bind => "bind mount",
             Kind::Build => "image name",
             Kind::Releases => "releases of stack",
+            Kind::Backups => "backups of service",
             Kind::Host => "host name",
             other => other.word(),
         };

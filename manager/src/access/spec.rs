@@ -32,6 +32,7 @@ const OPTIONS: &[&str] = &[
     "backup-load-tolerance",
     "backup-max-pause",
     "backup-timezone",
+    "image-port",
     "max-run-time",
     "on-volume-loss",
     "placement-strategy",

@@ -396,9 +396,22 @@ fn one_refusal_has_all_entries_as_words_of_a_shell() {
     ];
     let state = cluster(&[]);
     let access = Access::of(&state, ACTOR).unwrap();
-    let refusal = access.check_specs(specs.iter().map(|spec| (spec, None)));
-    let command =
-        r"skep token update ci --allow 'label=traefik.a'\''; reboot '\''' --allow 'port=22'";
+    let network = NetworkSpec {
+        labels: [(STACK_LABEL.to_owned(), "shop".to_owned())].into(),
+        subnet: Some("10.7.0.0/24".parse().unwrap()),
+        name: "shop_net".to_owned(),
+        internal: false,
+        attachable: false,
+        ingress: false,
+        encrypted: false,
+        gateway: None,
+        ip_range: None,
+        mtu: None,
+    };
+    let tags = ["shop_a", "web"].map(str::to_owned);
+    let lacking = access.lacking_beside_specs([&network], &tags, &[]).unwrap();
+    let refusal = access.check_specs(specs.iter().map(|spec| (spec, None)), lacking);
+    let command = r"skep token update ci --allow 'build=web:latest' --allow 'label=traefik.a'\''; reboot '\''' --allow 'port=22' --allow 'setting=subnet'";
     assert!(refusal.unwrap_err().message().ends_with(command));
 }
 

@@ -7,21 +7,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
+use skep_proto::level::Feature;
 use skep_proto::service::Service;
+use skep_proto::spec::STACK_LABEL;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire;
 use skep_proto::wire::backups_server::Backups;
 use tonic::{Request, Response, Status};
 
-use super::{Control, retry_on_conflict};
+use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
+use crate::actor;
 use crate::backups::calls::{self, BackupCalls, Session, write_entry};
 use crate::backups::catalog::{self, Listing, Wanted};
 use crate::backups::{check, restores, runs, sources, switch};
 use crate::raft_store::wall_time;
 use crate::record::backups::{millis, write_phase, write_saved};
 use crate::rpc::{errors, resolve};
-use crate::state::backups::{CLUSTER, DumpStage, Edit, Restore};
+use crate::stacks::refresh;
+use crate::state::backups::{CLUSTER, DumpStage, Edit, Restore, Script, ScriptStage};
 use crate::state::{Answer, Change, State};
 
 /// A restore's record is written several times.
@@ -276,23 +280,17 @@ impl Backups for Control {
                 "--start-timeout: it must be between 1s and 24h",
             ));
         }
-        if message
-            .command
-            .iter()
-            .map(|word| word.len() + 1)
-            .sum::<usize>()
-            > MAX_COMMAND_BYTES
-        {
+        let words = message.command.iter().chain(&message.script);
+        if words.map(|word| word.len() + 1).sum::<usize>() > MAX_COMMAND_BYTES {
             return Err(Status::invalid_argument(
                 "the command is longer than 16 KiB",
             ));
         }
+        check_restore(&self.read().await?, message)?;
         if message.standby {
             let started = self.start_standby_drill(id, message).await;
             return started.map(Response::new);
         }
-        // A mistyped name fails before the repository is read.
-        service_and_slot(&self.read().await?, &message.service)?;
 
         let (state, _, listing) = self.read_repository().await?;
         let plan = |state: &State| plan_restore(state, &listing, message, self.store.now());
@@ -324,6 +322,10 @@ impl Backups for Control {
             warnings: warnings.unwrap_or_default(),
             node_reference: state.node_reference(restore.node),
             stored_as: restore.stored_as.clone(),
+            runs_script: restore.script.is_some(),
+            refreshed_stack: (restore.refreshed_by.as_ref())
+                .and_then(|_| stack_to_refresh(&state, &restore.service))
+                .unwrap_or_default(),
         }))
     }
 
@@ -336,6 +338,10 @@ impl Backups for Control {
             .restores()
             .get(&id)
             .ok_or_else(|| Status::not_found("the restore is unknown"))?;
+        let access = Access::current(&state)?;
+        if access.is_limited() {
+            access.service(&restore.service)?;
+        }
         Ok(Response::new(wire::GetRestoreResponse {
             phase: write_phase(restore.phase),
             error: restore.error.clone(),
@@ -345,6 +351,9 @@ impl Backups for Control {
             renamed: restore.renamed.clone(),
             obstacle: restore.obstacle.clone(),
             missing_bytes: restore.missing_bytes,
+            running_script: restore
+                .script_stage()
+                .is_some_and(|stage| stage != ScriptStage::Due),
             loading: restore
                 .dump
                 .is_some_and(|stage| stage != DumpStage::Preparing),
@@ -428,6 +437,41 @@ fn describe_check(state: &State) -> Result<wire::RepositoryCheck, Status> {
     })
 }
 
+/// Checks the names and the caller's rights, before the repository is read.
+fn check_restore(state: &State, message: &wire::StartRestoreRequest) -> Result<(), Status> {
+    if !message.script.is_empty() {
+        require(state, Feature::Refreshes)?;
+        if message.drill {
+            return Err(Status::invalid_argument("script: a drill has none"));
+        }
+    }
+    let access = Access::current(state)?;
+    let found = service_and_slot(state, &message.service);
+    if !access.is_limited() {
+        return found.map(drop);
+    }
+
+    if message.drill || message.standby {
+        return Err(Status::permission_denied(
+            "a restore drill needs the role admin",
+        ));
+    }
+    // The usual error would tell which services exist.
+    let service = match found.ok().filter(|(service, _)| access.sees(service)) {
+        Some((service, _)) => service,
+        None => access.service(&message.service)?,
+    };
+    let from = Some(&message.from).filter(|name| !name.is_empty());
+    access.check_backups(from.unwrap_or(&service.spec.name))
+}
+
+/// Returns the stack of a service, if a release has said which migrations that has.
+fn stack_to_refresh(state: &State, service: &str) -> Option<String> {
+    let stack = state.service_named(service)?.spec.labels.get(STACK_LABEL)?;
+    let is_known = state.has(Feature::Refreshes) && refresh::in_force(state, stack).is_some();
+    is_known.then(|| stack.clone())
+}
+
 /// Returns the restore that a request asks for, and the warnings about it.
 fn plan_restore(
     state: &State,
@@ -467,9 +511,22 @@ fn plan_restore(
         command: message.command.clone(),
         start_timeout: Duration::from_millis(message.start_timeout_ms),
     };
-    let restore = switch::plan(state, request, now).map_err(refused)?;
+    let mut restore = switch::plan(state, request, now).map_err(refused)?;
 
-    warnings.extend(catalog::changed_files(state, snapshot));
+    // It would replace the data of whoever else uses a source, and stop their tasks.
+    let access = Access::current(state)?;
+    for source in restore.sources.keys() {
+        access.check_volume(source)?;
+    }
+    restore.script = (!message.script.is_empty()).then(|| Script {
+        command: message.script.clone(),
+        stage: ScriptStage::Due,
+    });
+    if snapshot.service == service.spec.name {
+        warnings.extend(catalog::changed_files(state, snapshot));
+    } else if !message.drill && stack_to_refresh(state, &service.spec.name).is_some() {
+        restore.refreshed_by = Some(actor::current_actor());
+    }
     warnings.extend(switch::warnings(state, &restore));
     Ok((restore, warnings))
 }

@@ -20,7 +20,7 @@ use crate::rpc::limits;
 use crate::state::{Answer, Change, State};
 
 /// Timeout for a registry to resolve a name.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(40);
+pub(super) const RESOLVE_TIMEOUT: Duration = Duration::from_secs(40);
 /// Shorter timeout for a name that a worker has reported: in a cluster without egress, every service would wait out the
 /// full timeout.
 const SHORT_RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -96,6 +96,16 @@ pub trait ImageResolver: Send + Sync + 'static {
         image: &'a str,
         auth: Option<&'a RegistryAuth>,
     ) -> BoxFuture<'a, Result<ResolvedImage, Unresolved>>;
+
+    /// Returns the ports that `NAME@DIGEST` exposes, such as `80/tcp`.
+    fn exposed_ports<'a>(
+        &'a self,
+        _image: &'a str,
+        _auth: Option<&'a RegistryAuth>,
+    ) -> BoxFuture<'a, Result<Vec<String>, Unresolved>> {
+        let nobody = "this manager does not query registries".to_owned();
+        async { Err(Unresolved::Nowhere(nobody)) }.boxed()
+    }
 
     /// Forgets the responses that it has cached, so that the next queries reach the registries.
     fn clear_cache(&self) {}

@@ -20,7 +20,9 @@ pub(super) fn without_effect(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> O
     let of_container = profiles::LABELS.to_vec();
 
     for name in added(&spec.labels, old.map(|old| &*old.labels)) {
-        if name != PLATFORM_LABEL && !of_service.contains(&name) {
+        if ![PLATFORM_LABEL, option::IMAGE_PORT_LABEL].contains(&name)
+            && !of_service.contains(&name)
+        {
             let is_misplaced = of_container.contains(&name) || name.starts_with(secret_env::LABEL);
             return Some(if is_misplaced {
                 format!("the service label {name} has no effect; set it as a container label")
@@ -119,6 +121,7 @@ mod tests {
             (false, "skep.apparmor", "as a container label"),
             (false, "skep.priority", ""),
             (false, PLATFORM_LABEL, ""),
+            (false, option::IMAGE_PORT_LABEL, ""),
             (false, "skeptic", ""),
             (true, "skep.schedule", "as a service label"),
             (true, "skep.secret_env.KEY", "mean skep.secret-env.KEY?"),

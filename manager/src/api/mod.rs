@@ -17,6 +17,7 @@ mod files_rpc;
 mod firewall;
 mod history;
 mod image_copies;
+mod image_ports;
 mod images;
 mod labels;
 mod maintenance;

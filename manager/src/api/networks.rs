@@ -131,6 +131,15 @@ impl Control {
 pub(super) fn creation(state: &State, id: NetworkId, spec: &NetworkSpec) -> Result<Change, Status> {
     validate::network(spec).map_err(|error| errors::invalid(&error))?;
     Access::current(state)?.check_network(spec)?;
+    authorized_creation(state, id, spec)
+}
+
+/// Like [`creation`], for a valid spec whose caller checks the token's rights.
+pub(super) fn authorized_creation(
+    state: &State,
+    id: NetworkId,
+    spec: &NetworkSpec,
+) -> Result<Change, Status> {
     if let Some(other) = state.ingress().filter(|_| spec.ingress) {
         return Err(Status::failed_precondition(format!(
             "a cluster can have only one ingress network; remove the current one with: skep network rm {}",

@@ -193,15 +193,20 @@ impl Control {
             let options = options(job.image());
             warnings.extend(self.resolve_job(&state, spec, job, &options).await?);
         }
-        if spec.task.container.image == old.spec.task.container.image {
-            return Ok(how.job.is_none().then_some(state));
-        }
         let options = options(&spec.task.container.image.name);
+        let mut was_slow = how.job.is_some() || spec.options().routing.needs_image_port;
         // Clients that drop digests send the current image as a new reference with every update.
-        let resolution = self.resolve_image(&state, spec, &options).await?;
-        warnings.extend(resolution.warning());
-        let registry = resolution.required()?;
-        Ok((how.job.is_none() && !registry).then_some(state))
+        if spec.task.container.image != old.spec.task.container.image {
+            let resolution = self.resolve_image(&state, spec, &options).await?;
+            warnings.extend(resolution.warning());
+            was_slow |= resolution.required()?;
+        }
+        if spec.options().routing.needs_image_port {
+            Access::current(&state)?.check_spec(spec, Some(&old))?;
+        }
+        self.note_image_port(&state, spec, Some(&old.spec), options.auth.as_ref())
+            .await?;
+        Ok((!was_slow).then_some(state))
     }
 
     /// Gives a service the version of an earlier revision, by default the last one that ran. Docker's clients get its whole spec.

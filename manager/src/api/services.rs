@@ -41,6 +41,11 @@ impl Control {
         checked(&state, &spec)?;
         let resolution = self.resolve_image(&state, &mut spec, &image).await?;
         let warning = resolution.warning();
+        self.note_image_port(&state, &mut spec, None, image.auth.as_ref())
+            .await?;
+        if spec.options().routing.needs_image_port {
+            validate_spec(&state, &spec, None)?;
+        }
         let mut logins = Logins::default();
         if let Some(auth) = image.auth {
             logins.give(&spec.task.container.image.name, auth);

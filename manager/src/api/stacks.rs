@@ -1,5 +1,6 @@
 //! The `Stacks` gRPC service.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
@@ -13,6 +14,7 @@ use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::rpc::request_id;
+use super::volumes::list;
 use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::actor;
@@ -21,7 +23,7 @@ use crate::raft_store::wall_time;
 use crate::record::stacks::{read_member, write_failure, write_phase};
 use crate::rpc::{errors, limits};
 use crate::stacks::requests::{self, ClientStep};
-use crate::stacks::{history, migrations, rollback};
+use crate::stacks::{history, migrations, rollback, volumes};
 use crate::state::stacks::{Phase, Release, ReleaseSpec};
 use crate::state::{Answer, State, VolumeUser, slot_volumes};
 
@@ -29,6 +31,8 @@ use crate::state::{Answer, State, VolumeUser, slot_volumes};
 const MAX_OPEN: usize = 32;
 /// How long a response waits for the next phase.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// The bytes of the names of volumes in the record of a removal, which has to fit a log entry.
+const MAX_VOLUME_BYTES: usize = 96 << 10;
 
 #[tonic::async_trait]
 impl Stacks for Control {
@@ -79,6 +83,7 @@ impl Stacks for Control {
             prune: message.atomic && message.prune,
             deadline: timeout.map(|millis| now.after(Duration::from_millis(millis))),
             rollback_to: None,
+            refreshes: None,
             members: message.members.into_iter().map(read_member).collect(),
         };
         if let Some(number) = message.rollback_to {
@@ -138,7 +143,8 @@ impl Stacks for Control {
         let state = self.read().await?;
         let access = Access::current(&state)?;
         // The plan of a rollback has whole specs.
-        if request.get_ref().plan_rollback_to.is_some() {
+        let with_volumes = request.get_ref().with_volumes && !access.is_for_services();
+        if with_volumes || request.get_ref().plan_rollback_to.is_some() {
             access.check_stack(stack)?;
         }
         access.check_releases(stack)?;
@@ -165,7 +171,18 @@ impl Stacks for Control {
             .get_ref()
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
+        let migrations = services().filter(|service| state.is_migration(service));
+        let (volumes, kept_volumes) = if with_volumes {
+            list_volumes(&state, access, stack)
+        } else {
+            Default::default()
+        };
         Ok(Response::new(wire::ListReleasesResponse {
+            migrations: migrations
+                .map(|service| service.spec.name.clone())
+                .collect(),
+            volumes,
+            kept_volumes,
             takes_deploys: state.has(Feature::Releases),
             anonymous_data: anonymous_data.unwrap_or_default(),
             images: images.take_while(|_| !access.is_for_services()).collect(),
@@ -191,9 +208,14 @@ impl Control {
     }
 
     async fn take_release_step(&self, message: &wire::AdvanceReleaseRequest) -> Result<(), Status> {
+        let state = self.read_stack(&message.stack).await?;
+        let volumes;
         let step = match wire::ReleaseStep::try_from(message.step) {
             Ok(wire::ReleaseStep::Unspecified) => ClientStep::Renew,
-            Ok(wire::ReleaseStep::Submit) => ClientStep::Remove,
+            Ok(wire::ReleaseStep::Submit) => {
+                volumes = volumes_to_record(&state, message)?;
+                ClientStep::Remove(&volumes)
+            }
             Ok(wire::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
             _ => {
                 return Err(Status::invalid_argument(
@@ -201,7 +223,6 @@ impl Control {
                 ));
             }
         };
-        let state = self.read_stack(&message.stack).await?;
         if let Some(change) =
             requests::advance(&state, find(&state, message)?, step, self.store.now())
         {
@@ -230,6 +251,59 @@ fn find<'a>(
             "stack {stack} no longer has this release; see: skep stack history {stack}"
         ))),
     }
+}
+
+/// Whether the caller may delete a volume, with the copies that were set aside.
+fn may_delete(state: &State, access: Access<'_>, name: &str) -> bool {
+    let mut records = state.volume_with_former(name);
+    records.all(|(name, _)| access.owns_copies(name))
+}
+
+/// Returns the copies that the removal of a stack would delete, and the names of the volumes that it would keep.
+fn list_volumes(
+    state: &State,
+    access: Access<'_>,
+    stack: &str,
+) -> (Vec<wire::VolumeCopy>, Vec<String>) {
+    let found = volumes::of(state, stack);
+    let (own, mut kept): (BTreeSet<_>, BTreeSet<_>) =
+        (found.own.into_iter()).partition(|name| may_delete(state, access, name));
+    kept.extend(found.shared);
+    kept.retain(|name| state.volume(name).is_some());
+
+    let records = own.iter().flat_map(|name| state.volume_with_former(name));
+    let names = BTreeSet::from_iter(records.map(|(name, _)| name).chain(&own));
+    let copies = names
+        .into_iter()
+        .flat_map(|name| list::copies(state, name, None).copies)
+        .filter(|copy| copy.status() != wire::CopyStatus::Lost);
+    (copies.collect(), Vec::from_iter(kept))
+}
+
+/// Returns the [`Release::volumes`] of a removal.
+fn volumes_to_record(
+    state: &State,
+    message: &wire::AdvanceReleaseRequest,
+) -> Result<BTreeMap<String, bool>, Status> {
+    let access = Access::current(state)?;
+    let names = volumes::of(state, &message.stack).own;
+    let bytes: usize = names.iter().map(|name| name.len() + 8).sum();
+    if message.delete_volumes {
+        require(state, Feature::Releases)?;
+        if bytes > MAX_VOLUME_BYTES {
+            return Err(Status::resource_exhausted(
+                "the stack has too many volumes; remove it without --volumes, and then each with: skep volume rm",
+            ));
+        }
+    } else if bytes > MAX_VOLUME_BYTES || !state.has(Feature::Releases) {
+        return Ok(BTreeMap::new());
+    }
+
+    let recorded = names.into_iter().map(|name| {
+        let is_doomed = message.delete_volumes && may_delete(state, access, &name);
+        (name, is_doomed)
+    });
+    Ok(recorded.collect())
 }
 
 fn anonymous_data(state: &State, stack: &str) -> Vec<wire::AnonymousData> {
@@ -361,6 +435,7 @@ fn show(state: &State, release: &Release) -> wire::Release {
         notes: Vec::new(),
         version: release.version,
         is_submitted: release.submitted,
+        deletes_volumes: release.doomed_volumes().next().is_some(),
         is_applied: release.is_applied(),
         failure: release.failure.as_ref().map(write_failure),
     }

@@ -32,7 +32,7 @@ use crate::record::write_standby;
 use crate::recovery::Backup;
 use crate::rpc::errors;
 use crate::state::State;
-use crate::state::backups::{DumpStage, Part, Phase, Settings};
+use crate::state::backups::{DumpStage, Part, Phase, ScriptStage, Settings};
 use crate::streams::NodeChannels;
 
 type Client = NodeBackupsClient<Channel>;
@@ -749,6 +749,7 @@ fn node_restore(
         stored_as: restore.stored_as.clone(),
         dump: restore.dump.is_some(),
         loaded: restore.dump == Some(DumpStage::Loaded),
+        awaits_script: restore.script_stage() == Some(ScriptStage::Due),
         directories: super::mapping::bound_directories(state, restore),
     };
     Ok((restore.node, message))

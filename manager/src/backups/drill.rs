@@ -1,4 +1,4 @@
-//! The temporary services that run on new copies: that of a restore drill, and that which loads a dump. Pure.
+//! The temporary services that run on new copies: those of a restore drill, of the load of a dump, and of a script. Pure.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -21,13 +21,15 @@ use skep_proto::time::WallTime;
 
 use super::sources::is_shared;
 use crate::plan::{Author, new_service};
-use crate::state::backups::{DumpStage, Restore};
+use crate::state::backups::{DumpStage, Restore, Script};
 use crate::state::owners::restore_job;
 use crate::state::{State, slot_volumes};
 
 pub(super) const NO_CHECK: &str = "it has no health check, so nothing would test the data; give a command that does: skep drill restore SERVICE -- COMMAND";
 /// Between two checks, so that the reported time is that of the start.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A script that has succeeded must not run again before its task is stopped.
+const NEVER_AGAIN: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Bytes of the service's name that start the name of the drill's. The rest of the 63 is for the suffix.
 const MAX_STEM: usize = 36;
 
@@ -43,8 +45,13 @@ pub(super) fn service(
     wall: WallTime,
 ) -> Service {
     let stage = restore.dump.filter(|stage| stage.starts_service());
-    let task = task(state, restore, live, node, copies, stage.is_some());
-    let purpose = if stage.is_some() { "load" } else { "drill" };
+    let mut task = task(state, restore, live, node, copies, stage.is_some());
+    let mut purpose = if stage.is_some() { "load" } else { "drill" };
+    if let Some(script) = restore.script.as_ref().filter(|_| stage.is_none()) {
+        purpose = "script";
+        task.container.health = Some(script_check(script, restore.start_timeout));
+        task.container.stop_grace = live.spec.task.container.stop_grace;
+    }
 
     let stem = live.spec.name.get(..MAX_STEM).unwrap_or(&live.spec.name);
     let mut spec = ServiceSpec::new(format!("{stem}.{purpose}-{}", restore.number), task);
@@ -214,5 +221,18 @@ fn health_check(own: Option<HealthCheck>, restore: &Restore, is_loader: bool) ->
         start_period: Some(restore.start_timeout),
         retries: Some(1),
         ..check
+    }
+}
+
+/// Returns a check that repeats a script until its server accepts it. The service's own check may need a password that only
+/// the script sets.
+fn script_check(script: &Script, limit: Duration) -> HealthCheck {
+    HealthCheck {
+        test: Some(HealthTest::Command(script.command.clone())),
+        timeout: Some(limit),
+        interval: Some(NEVER_AGAIN),
+        start_interval: Some(CHECK_INTERVAL),
+        start_period: Some(limit),
+        retries: Some(1),
     }
 }

@@ -4,6 +4,7 @@
 
 mod load;
 mod readers;
+mod script;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use std::time::Duration;
 use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::node::Availability;
 use skep_proto::service::Service;
-use skep_proto::spec::Mode;
+use skep_proto::spec::{Mode, STACK_LABEL};
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{
@@ -21,8 +22,9 @@ use super::{
 use crate::decision::{BackupCall, BackupOutput, CallId, Decisions, Observations};
 use crate::plan::attempt;
 use crate::plan::volumes::is_live;
-use crate::state::backups::{DumpStage, Edit, Phase, Restore};
+use crate::state::backups::{DumpStage, Edit, Phase, Restore, ScriptStage};
 use crate::state::owners::restore_job;
+use crate::state::stacks::{Release, ReleaseSpec, StackRecord};
 use crate::state::{Change, Entry, State, VolumeOperation, VolumeUser};
 
 /// Records of restores that have ended, for the clients that still wait for them.
@@ -137,9 +139,11 @@ impl<'a> Step<'a> {
 
     fn fetch(&mut self) -> Option<Restore> {
         let loading = self.restore.dump.filter(|stage| stage.has_service());
+        let script = self.restore.script_stage();
+        let is_scripting = matches!(script, Some(ScriptStage::Running | ScriptStage::Stopping));
         if may_return(self.state, self.observed, self.restore.node, self.decisions) {
             // The download goes on after a pause of the node.
-            if loading.is_none() {
+            if loading.is_none() && !is_scripting {
                 run(self.observed, BackupCall::Fetch(self.id), self.decisions);
             }
             return None;
@@ -150,6 +154,9 @@ impl<'a> Step<'a> {
         if let Some(stage) = loading {
             return self.load(stage);
         }
+        if is_scripting {
+            return self.run_script();
+        }
 
         let next = match self.call(BackupCall::Fetch(self.id)) {
             Outcome::Returned(BackupOutput::Fetched(copies))
@@ -159,6 +166,11 @@ impl<'a> Step<'a> {
                     Ok(()) => Some(self.next_stage()),
                     Err(reason) => self.fail(&reason),
                 };
+            }
+            Outcome::Returned(BackupOutput::Fetched(copies))
+                if script == Some(ScriptStage::Due) =>
+            {
+                return self.start_script(copies);
             }
             Outcome::Returned(BackupOutput::Fetched(copies)) if self.restore.is_drill => {
                 self.start_service(copies).map(|()| Phase::Starting)
@@ -310,10 +322,26 @@ impl<'a> Step<'a> {
             self.decisions.wake(deadline);
             return None;
         }
+        self.changes.extend(self.refresh());
         Some(Restore {
             start_time,
             ..self.enter(Phase::CleaningUp)
         })
+    }
+
+    /// Returns the change that queues the release which makes the rest of the stack fit the data of another service.
+    fn refresh(&self) -> Option<Change> {
+        let service = self.state.service_named(&self.restore.service)?;
+        let spec = ReleaseSpec {
+            stack: service.spec.labels.get(STACK_LABEL)?.clone(),
+            by: self.restore.refreshed_by.clone()?,
+            created: self.observed.wall,
+            why: format!("backup {:.8} in {}", self.restore.backup, service.spec.name),
+            refreshes: Some(service.spec.name.clone()),
+            ..ReleaseSpec::default()
+        };
+        let release = Release::queued(self.id, spec, self.observed.now);
+        Some(StackRecord::Release(Arc::new(release)).into_change())
     }
 
     fn check_drill(&mut self) -> Option<Restore> {
@@ -395,7 +423,7 @@ impl<'a> Step<'a> {
     fn clean_up(&mut self) -> Option<Restore> {
         let (state, restore) = (self.state, self.restore);
         let temporary = [
-            restore.is_drill.then(|| restore_job(self.id, None)),
+            (restore.is_drill || restore.script.is_some()).then(|| restore_job(self.id, None)),
             restore.dump.map(|stage| restore_job(self.id, Some(stage))),
         ];
         if let Some(id) = temporary

@@ -114,6 +114,8 @@ fn blank(state: &State, service: &Service, node: &Node, now: ClusterTime) -> Res
         readers: BTreeMap::new(),
         missing_bytes: 0,
         standby: None,
+        script: None,
+        refreshed_by: None,
     }
 }
 

@@ -47,6 +47,8 @@ pub enum Call {
     CopyImage(Digest, NodeId),
     /// Asks a node about its volumes, or has it rename one.
     Volumes(NodeId, VolumeRequest),
+    /// Has a node delete these volumes of a removed stack.
+    DeleteCopies(NodeId, Vec<String>),
     /// Carries out one step of a volume move.
     Move(VolumeMove, MoveStep),
     /// Carries out one step for the standby copy with this ID.
@@ -103,6 +105,7 @@ pub enum CallId {
     Pull(Pull),
     CopyImage(Digest, NodeId),
     Volumes(NodeId),
+    DeleteCopies(NodeId, Vec<String>),
     Move(u64, MoveStep),
     Standby(u64, StandbyStep),
     BuildProxyTable,
@@ -324,6 +327,7 @@ impl Call {
             Self::Pull(pull) => CallId::Pull(*pull),
             Self::CopyImage(image, node) => CallId::CopyImage(*image, *node),
             Self::Volumes(node, _) => CallId::Volumes(*node),
+            Self::DeleteCopies(node, names) => CallId::DeleteCopies(*node, names.clone()),
             Self::Move(record, step) => CallId::Move(record.id, *step),
             Self::Standby(id, step) => CallId::Standby(*id, *step),
             Self::BuildProxyTable => CallId::BuildProxyTable,
@@ -413,7 +417,7 @@ impl Call {
                 _ => CLEAN_UP_INTERVAL.max(*interval),
             }),
             Self::Standby(..) => Some(CLEAN_UP_INTERVAL),
-            Self::Notify(..) | Self::Backup { .. } => None,
+            Self::Notify(..) | Self::Backup { .. } | Self::DeleteCopies(..) => None,
             Self::Ping(_, interval) => Some(*interval),
             Self::CheckRenewals | Self::CleanChallenges => Some(SECOND),
             Self::SyncRecords(..) | Self::MoveAddress { .. } => Some(COMPARE_INTERVAL),
@@ -433,6 +437,9 @@ impl fmt::Display for Call {
             }
             Self::CopyImage(image, node) => write!(f, "copy image {image} to node {node}"),
             Self::Volumes(node, _) => write!(f, "update the records of the volumes on node {node}"),
+            Self::DeleteCopies(node, _) => {
+                write!(f, "delete the volumes of a stack on node {node}")
+            }
             Self::Move(record, step) => {
                 let volumes = record.volumes.join(", ");
                 write!(f, "carry out the step {step:?} of the move of {volumes}")

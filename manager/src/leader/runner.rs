@@ -261,6 +261,7 @@ impl Callers {
             Call::Pull(pull) => Box::pin(self.images.pull(*pull)).await,
             Call::CopyImage(image, node) => Box::pin(self.images.copy(*image, *node)).await,
             Call::Volumes(node, request) => Box::pin(self.volumes.serve(*node, request)).await,
+            Call::DeleteCopies(node, names) => Box::pin(self.volumes.delete(*node, names)).await,
             Call::Move(record, step) => Box::pin(self.moves.perform(record, *step)).await,
             Call::Standby(id, step) => Box::pin(self.standbys.perform(*id, *step)).await,
             Call::BuildProxyTable => Box::pin(self.routes.build_table()).await,

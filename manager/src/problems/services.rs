@@ -236,7 +236,7 @@ fn crash_loop(report: &mut Report<'_>, service: &Service, witness: Witness<'_>, 
         // The other tasks would push its output out of the service's log.
         (
             "to see its output",
-            format!("skep task logs --tail 20 {}", task.id),
+            format!("skep service logs --tail 20 {}", task.id),
         )
     } else {
         (

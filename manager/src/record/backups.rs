@@ -12,7 +12,7 @@ use super::{stored, unknown_kind};
 use crate::state::BackupChange;
 use crate::state::backups::{
     Check, DrillResult, Drills, DumpStage, Edit, Maintenance, Part, Phase, Record, Restore, Run,
-    Saved, Settings, Timer, Trial,
+    Saved, Script, ScriptStage, Settings, Timer, Trial,
 };
 
 const PHASES: [(Phase, wire::RestorePhase); 5] = [
@@ -283,6 +283,8 @@ fn write_restore(restore: &Restore) -> stored::BackupRestore {
         stored_as: restore.stored_as.clone(),
         missing_bytes: restore.missing_bytes,
         standby: restore.standby,
+        script: restore.script.as_ref().map(write_script),
+        refreshed_by: restore.refreshed_by.clone(),
         dump: dump.map_or(0, |(_, number)| (*number).into()),
         trial: restore.trial.map(|trial| stored::BackupTrial {
             backup_time: trial.backup_time.unix_millis(),
@@ -320,12 +322,40 @@ fn read_restore(from: stored::BackupRestore) -> Result<Restore, WireError> {
         stored_as: from.stored_as,
         missing_bytes: from.missing_bytes,
         standby: from.standby,
+        script: from.script.map(read_script).transpose()?,
+        refreshed_by: from.refreshed_by,
         dump: dump.map(|(stage, _)| *stage),
         trial: from.trial.map(|trial| Trial {
             backup_time: WallTime::from_unix_millis(trial.backup_time),
             is_scheduled: trial.scheduled,
         }),
         readers: from.readers,
+    })
+}
+
+fn write_script(script: &Script) -> stored::RestoreScript {
+    let stage = match script.stage {
+        ScriptStage::Due => stored::ScriptStage::Due,
+        ScriptStage::Running => stored::ScriptStage::Running,
+        ScriptStage::Stopping => stored::ScriptStage::Stopping,
+        ScriptStage::Done => stored::ScriptStage::Done,
+    };
+    stored::RestoreScript {
+        command: script.command.clone(),
+        stage: stage.into(),
+    }
+}
+
+fn read_script(from: stored::RestoreScript) -> Result<Script, WireError> {
+    let stage = stored::ScriptStage::try_from(from.stage).map_err(|_| unknown_kind("stage"))?;
+    Ok(Script {
+        command: from.command,
+        stage: match stage {
+            stored::ScriptStage::Due => ScriptStage::Due,
+            stored::ScriptStage::Running => ScriptStage::Running,
+            stored::ScriptStage::Stopping => ScriptStage::Stopping,
+            stored::ScriptStage::Done => ScriptStage::Done,
+        },
     })
 }
 

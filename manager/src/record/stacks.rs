@@ -101,6 +101,7 @@ fn write_release(release: &Release) -> stored::StackRelease {
         atomic: spec.atomic,
         prune: spec.prune,
         rollback_to: spec.rollback_to,
+        refreshes: spec.refreshes,
         requested_ms: release.requested.millis(),
         renewed_ms: release.renewed.millis(),
         deadline_ms: spec.deadline.map(ClusterTime::millis),
@@ -116,6 +117,7 @@ fn write_release(release: &Release) -> stored::StackRelease {
         restored: release.restored.clone(),
         removed: release.removed.clone(),
         kept: release.kept.clone(),
+        volumes: release.volumes.clone(),
         error: release.error.clone(),
     }
 }
@@ -136,6 +138,7 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
             prune: record.prune,
             deadline: record.deadline_ms.map(ClusterTime::from_millis),
             rollback_to: record.rollback_to,
+            refreshes: record.refreshes,
             members: record.members.into_iter().map(read_member).collect(),
         },
         requested: ClusterTime::from_millis(record.requested_ms),
@@ -152,6 +155,7 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
         restored: record.restored,
         removed: record.removed,
         kept: record.kept,
+        volumes: record.volumes,
         error: record.error,
     })
 }

@@ -8,7 +8,7 @@ use skep_proto::rollout::OutcomeState;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
-use super::{Failure, Pass, Verdict, entry, history, migrations};
+use super::{Failure, Pass, Verdict, entry, history, migrations, refresh};
 use crate::plan::{self, Author};
 use crate::record::encode_entry;
 use crate::state::stacks::{Dependency, Release, Staged, Version};
@@ -128,10 +128,20 @@ impl Pass<'_> {
         }
 
         let state = self.state;
+        let remaining = match refresh::staged(state, release) {
+            Some(Ok(staged)) => staged,
+            Some(Err(failure)) => return Some(self.fail(release, failure)),
+            None => Vec::from_iter(
+                state
+                    .staged(release)
+                    .skip(release.applied as usize)
+                    .cloned(),
+            ),
+        };
         let mut draft = None;
         let mut batch: Vec<Arc<Service>> = Vec::new();
         let mut bytes = 0;
-        for staged in state.staged(release).skip(release.applied as usize) {
+        for staged in &remaining {
             let name = &staged.spec.name;
             let failure = match self.judge_dependencies(release, name, &batch) {
                 Verdict::Pending | Verdict::Incomplete(_) => break,
@@ -224,7 +234,6 @@ mod tests {
     use skep_proto::rollout::Until;
 
     use super::*;
-    use crate::stacks::requests;
     use crate::state::stacks::{Member, ReleaseSpec};
 
     #[test]
@@ -247,8 +256,7 @@ mod tests {
             ],
             ..ReleaseSpec::default()
         };
-        let release =
-            requests::queued(skep_proto::ids::RequestId::new(1), spec, Default::default());
+        let release = Release::queued(skep_proto::ids::RequestId::new(1), spec, Default::default());
 
         let names = |name| {
             Vec::from_iter(

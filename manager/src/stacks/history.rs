@@ -119,11 +119,24 @@ pub(super) fn baseline(first: &Release) -> Release {
     }
 }
 
+/// Returns the last removal of a stack, while one of its volumes exists. Only its record says whose they are.
+pub(super) fn removal_with_volumes<'a>(state: &'a State, stack: &str) -> Option<&'a Release> {
+    let mut releases = state.releases(stack).iter();
+    let last = releases.rfind(|release| release.is_removal() && release.submitted)?;
+    let mut names = last.volumes.keys();
+    names
+        .any(|name| state.volume_with_former(name).next().is_some())
+        .then_some(last)
+}
+
 /// Returns the deletions that are due when a release ends.
 pub(super) fn trim(state: &State, ended: &Release) -> Vec<Change> {
     let all = state.releases(&ended.spec.stack);
+    let needed_removal = removal_with_volumes(state, &ended.spec.stack).map(|removal| removal.id);
     let is_read = |release: &&Arc<Release>| {
-        release.phase == Phase::Unchanged && ended.renewed.since(release.renewed) > RESULT_KEPT
+        release.phase == Phase::Unchanged
+            && ended.renewed.since(release.renewed) > RESULT_KEPT
+            && Some(release.id) != needed_removal
     };
     let mut deletions = Vec::from_iter(all.iter().filter(is_read).map(|release| delete(release)));
     if ended.number == 0 {
@@ -158,6 +171,7 @@ pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Change> {
                 .volumes_starting_with(format!("{stack}_"))
                 .next()
                 .is_some()
+            || removal_with_volumes(state, stack).is_some()
     };
     let is_old =
         |release: &Arc<Release>| !release.is_open() && now.since(release.renewed) > REMOVED_KEPT;

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::ids::RequestId;
 use skep_proto::rollout::{OutcomeState, Request, RequestKind, Until};
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
@@ -58,11 +59,14 @@ pub(crate) fn is_due(state: &State, migration: &Service) -> bool {
     let mut neighbours = stack
         .into_iter()
         .flat_map(|stack| state.stack_services(stack));
-    let has_replaced_data = |restore: &Arc<backups::Restore>| {
+    let has_replaced_data = |(id, restore): (&RequestId, &Arc<backups::Restore>)| {
+        // The release that follows a restore may run the migration before the node has cleaned up.
+        let refresh = stack.and_then(|stack| state.release_with(stack, *id));
+        let since = refresh.map_or(restore.since, |release| release.requested);
         !restore.is_drill
             && restore.phase != backups::Phase::Fetching
             && (restore.error.is_empty() || !restore.renamed.is_empty())
-            && Some(restore.since) > last_run
+            && Some(since) > last_run
             && state
                 .service_named(&restore.service)
                 .is_some_and(|service| may_reach(migration, service))
@@ -71,7 +75,7 @@ pub(crate) fn is_due(state: &State, migration: &Service) -> bool {
     let (outcome, _) = plan::outcome(state, migration, completion(migration), state.time());
     matches!(outcome.state, OutcomeState::Failed | OutcomeState::Paused)
         || state.owner(migration) == Some(Owner::Release)
-            && (state.restores().values().any(has_replaced_data)
+            && (state.restores().iter().any(has_replaced_data)
                 || neighbours.any(|service| may_have_other_data(state, service, last)))
 }
 

@@ -1,4 +1,4 @@
-//! Removes the services of a stack, each after the tasks that depend on it have stopped. Pure.
+//! Removes the services of a stack, each after the tasks that depend on it have stopped, and then its volumes. Pure.
 //!
 //! The client keeps the turn while it removes the stack's networks, secrets and configs.
 
@@ -26,6 +26,9 @@ impl Pass<'_> {
             return Some(entry(release, removals));
         }
 
+        if release.doomed_volumes().next().is_some() {
+            return self.delete_volumes(release);
+        }
         let is_over = release.phase != Phase::Applying || self.is_silent(release, LEASE);
         is_over.then(|| self.close(release.clone(), Phase::Unchanged, Vec::new()))
     }

@@ -9,7 +9,7 @@ use skep_proto::time::ClusterTime;
 
 use super::{files, history, put};
 use crate::plan::MAX_ENTRY_BYTES;
-use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Staged, Versions};
+use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Staged};
 use crate::state::{Change, State};
 
 /// A lease is written at most this often.
@@ -65,8 +65,8 @@ pub(crate) fn check_size(state: &State, spec: &ReleaseSpec) -> Result<(), TooLar
 #[derive(Clone, Copy)]
 pub(crate) enum ClientStep<'a> {
     Renew,
-    /// Starts the removal of a stack.
-    Remove,
+    /// Starts the removal of a stack, with its [`Release::volumes`].
+    Remove(&'a BTreeMap<String, bool>),
     /// With the reason if the deploy has failed.
     Finish(&'a str),
 }
@@ -79,31 +79,8 @@ pub(crate) fn queue(
     now: ClusterTime,
 ) -> Vec<Change> {
     let mut changes = history::forget_removed(state, now);
-    changes.push(put(queued(id, spec, now)));
+    changes.push(put(Release::queued(id, spec, now)));
     changes
-}
-
-pub(super) fn queued(id: RequestId, spec: ReleaseSpec, now: ClusterTime) -> Release {
-    Release {
-        id,
-        version: 0,
-        spec,
-        number: 0,
-        phase: Phase::Queued,
-        requested: now,
-        renewed: now,
-        submitted: false,
-        staged: 0,
-        applied: 0,
-        before: Versions::new(),
-        files_before: BTreeMap::new(),
-        services: Versions::new(),
-        restored: BTreeMap::new(),
-        removed: Vec::new(),
-        kept: Vec::new(),
-        error: String::new(),
-        failure: None,
-    }
 }
 
 /// Returns the change that stores the service which a release changes at `position`.
@@ -146,8 +123,12 @@ pub(crate) fn advance(
             ..release.clone()
         },
         (Phase::Applying, ClientStep::Finish(error)) => finished(state, release, error),
-        (Phase::Applying, ClientStep::Remove) if release.is_removal() => {
-            return submit(state, release, Some(0), now);
+        (Phase::Applying, ClientStep::Remove(volumes)) if release.is_removal() => {
+            let removal = Release {
+                volumes: volumes.clone(),
+                ..release.clone()
+            };
+            return submit(state, &removal, Some(0), now);
         }
         (Phase::Queued | Phase::Applying, _) if now.since(release.renewed) >= RENEWAL_INTERVAL => {
             release.clone()

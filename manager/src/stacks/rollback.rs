@@ -69,6 +69,11 @@ pub(crate) fn target<'a>(
 /// Each rollback goes further back, and never to the release that the one before it has left. One that has not succeeded is
 /// repeated.
 fn previous(releases: &[&Release]) -> Option<u64> {
+    // A refresh has changed no version.
+    let releases = releases
+        .iter()
+        .filter(|release| release.spec.refreshes.is_none());
+    let releases = Vec::from_iter(releases);
     let last = releases
         .iter()
         .rfind(|release| release.phase != Phase::RolledBack)?;

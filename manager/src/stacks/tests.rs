@@ -1,5 +1,7 @@
 //! Releases and rollbacks with default options, under the real planner.
 
+mod data;
+
 use skep_proto::file::{Content, File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use skep_proto::ids::{NodeId, RequestId, ServiceId};
 use skep_proto::option::ROUTE;
@@ -395,7 +397,7 @@ fn a_removal_stops_a_service_before_its_dependency_and_needs_no_client() {
         ..ReleaseSpec::default()
     };
     let id = start(&mut world, removal);
-    step(&mut world, id, ClientStep::Remove);
+    step(&mut world, id, ClientStep::Remove(&Default::default()));
 
     for _ in 0..60 {
         world.tick();

@@ -219,6 +219,27 @@ pub(crate) struct Restore {
     pub(crate) missing_bytes: u64,
     /// For a drill without a backup: the ID of the standby copy that its node clones.
     pub(crate) standby: Option<u64>,
+    pub(crate) script: Option<Script>,
+    /// Who has asked for it, if a release of the service's stack follows its success.
+    pub(crate) refreshed_by: Option<String>,
+}
+
+/// A user's command, which changes the new copies before any task of the service gets them.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Script {
+    pub(crate) command: Vec<String>,
+    pub(crate) stage: ScriptStage,
+}
+
+/// The last steps of [`Phase::Fetching`] in a restore with a script.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ScriptStage {
+    /// The copies are not complete yet.
+    Due,
+    /// A temporary service runs on them.
+    Running,
+    Stopping,
+    Done,
 }
 
 /// The steps of [`Phase::Fetching`] that turn a dump into new copies.
@@ -274,6 +295,10 @@ pub(crate) enum Phase {
 }
 
 impl Restore {
+    pub(crate) fn script_stage(&self) -> Option<ScriptStage> {
+        self.script.as_ref().map(|script| script.stage)
+    }
+
     pub(crate) fn slots(&self) -> Vec<Slot> {
         if self.replicas.is_empty() {
             return vec![Slot::Node(self.node)];

@@ -19,7 +19,7 @@ pub(crate) enum Owner {
     Run(ServiceId),
     /// It is a migration, which the releases of its stack run.
     Release,
-    /// It tests the data of this restore, or loads its dump.
+    /// It tests the data of this restore, loads its dump, or runs its script.
     Restore(RequestId),
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn run_of(job: &ServiceSpec) -> Option<ServiceId> {
         .then(|| job.labels.get(SERVICE_LABEL)?.parse().ok())?
 }
 
-/// Returns the ID of the job of a restore: the one for a stage of its dump, or else that of its drill.
+/// Returns the ID of the job of a restore: the one for a stage of its dump, or else that of its drill or its script.
 pub(crate) fn restore_job(restore: RequestId, stage: Option<DumpStage>) -> ServiceId {
     ServiceId::new(stage.map_or(restore.bits(), |stage| {
         !restore.bits() ^ u128::from(stage.verifies())

@@ -14,7 +14,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::{STACK_LABEL, ServiceSpec};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::volumes::Volume;
+use super::volumes::{Volume, aside_name};
 use super::{ApplyError, State};
 
 /// `stacks.proto` describes each. The open ones come first.
@@ -96,6 +96,8 @@ pub(crate) struct ReleaseSpec {
     pub prune: bool,
     pub deadline: Option<ClusterTime>,
     pub rollback_to: Option<u64>,
+    /// The service that has got the data of another. The leader has queued such a release, and it has no client.
+    pub refreshes: Option<String>,
     /// Each after its dependencies.
     pub members: Vec<Member>,
 }
@@ -131,11 +133,37 @@ pub(crate) struct Release {
     pub removed: Vec<String>,
     /// The added services that its rollback has left, because they may have data.
     pub kept: Vec<String>,
+    /// Of a removal: the volumes that the stack had, each with whether it is to be deleted. No spec names them afterwards.
+    pub volumes: BTreeMap<String, bool>,
     pub error: String,
     pub failure: Option<FailedRollout>,
 }
 
 impl Release {
+    pub fn queued(id: RequestId, spec: ReleaseSpec, now: ClusterTime) -> Self {
+        Self {
+            id,
+            version: 0,
+            spec,
+            number: 0,
+            phase: Phase::Queued,
+            requested: now,
+            renewed: now,
+            submitted: false,
+            staged: 0,
+            applied: 0,
+            before: Versions::new(),
+            files_before: BTreeMap::new(),
+            services: Versions::new(),
+            restored: BTreeMap::new(),
+            removed: Vec::new(),
+            kept: Vec::new(),
+            volumes: BTreeMap::new(),
+            error: String::new(),
+            failure: None,
+        }
+    }
+
     pub fn is_open(&self) -> bool {
         self.phase < Phase::Succeeded
     }
@@ -153,6 +181,13 @@ impl Release {
     /// Whether it removes its stack.
     pub fn is_removal(&self) -> bool {
         self.spec.prune && self.spec.members.is_empty()
+    }
+
+    /// Returns the volumes that a removal deletes, unless it has given up.
+    pub fn doomed_volumes(&self) -> impl Iterator<Item = &String> {
+        let is_deleting = self.is_active() && self.error.is_empty();
+        let volumes = self.volumes.iter();
+        volumes.filter_map(move |(name, is_doomed)| (is_deleting && *is_doomed).then_some(name))
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
@@ -286,7 +321,7 @@ impl State {
     }
 
     /// Whether the last release that names a service has it as a migration.
-    pub(super) fn is_migration(&self, service: &Service) -> bool {
+    pub(crate) fn is_migration(&self, service: &Service) -> bool {
         self.releases_of(service)
             .find_map(|release| release.member(&service.spec.name))
             .is_some_and(|member| member.is_migration)
@@ -324,6 +359,28 @@ impl State {
     ) -> impl Iterator<Item = (&String, &Arc<Volume>)> {
         let records = self.volumes.records.range(prefix.clone()..);
         records.take_while(move |(name, _)| name.starts_with(&prefix))
+    }
+
+    /// Returns the record of a volume, and those of its copies that a restore or a failover has set aside.
+    pub(crate) fn volume_with_former<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = (&'a String, &'a Arc<Volume>)> + use<'a> {
+        let prefix = aside_name(name, 0).trim_suffix('0').to_owned();
+        let numbers_from = prefix.len();
+        let former = self.volumes_starting_with(prefix).filter(move |(name, _)| {
+            let number = name.get(numbers_from..);
+            number.is_some_and(|number| number.parse::<u64>().is_ok())
+        });
+        let own = self.volumes.records.get_key_value(name);
+        own.into_iter().chain(former)
+    }
+
+    /// Returns the recorded volumes that the removals of stacks are deleting.
+    pub(crate) fn doomed_volumes(&self) -> impl Iterator<Item = (&String, &Arc<Volume>)> {
+        let releases = self.busy_stacks().flat_map(|stack| self.releases(stack));
+        let names = releases.flat_map(|release| release.doomed_volumes());
+        names.flat_map(|name| self.volume_with_former(name))
     }
 
     /// Returns the revisions of a service that a rollback of its stack may return to.

@@ -479,6 +479,16 @@ impl State {
         from.map_while(move |(at, name)| (*at == node).then_some(name))
     }
 
+    /// Returns the names of the volumes that have a slot of the named service as a user.
+    pub(crate) fn volumes_used_by<'a>(
+        &'a self,
+        service: &'a str,
+    ) -> impl Iterator<Item = &'a String> {
+        let first: (Arc<str>, String) = (service.into(), String::new());
+        let from = self.volumes.by_service.range(first..);
+        from.map_while(move |(user, name)| (**user == *service).then_some(name))
+    }
+
     /// Returns the names of the volumes that a placed task mounts, until it has ended.
     pub(crate) fn volumes_of(&self, task: TaskId) -> &[String] {
         self.volumes.by_task.get(&task).map_or(&[], |names| names)
@@ -626,12 +636,7 @@ impl State {
             })
         };
 
-        let from = self
-            .volumes
-            .by_service
-            .range((user.service.clone(), String::new())..);
-        let mut names =
-            from.map_while(|(service, name)| (*service == user.service).then_some(name));
+        let mut names = self.volumes_used_by(&service.spec.name);
         names.find_map(|name| {
             let volume = self.volume(name)?;
             let binding = volume.users.get(&user)?;

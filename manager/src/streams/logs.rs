@@ -109,7 +109,7 @@ impl LogSession {
         if !self.known.is_empty() {
             let text = format!(
                 "the logs of {} older tasks that have ended are left out, since at most {MAX_SOURCES} are read at once; \
-                 read one of them with: skep task logs TASK",
+                 read one of them with: skep service logs TASK",
                 self.known.len()
             );
             self.notice(text).await?;

@@ -73,46 +73,50 @@ impl Relay {
             .container;
         let digest = container.image.digest.ok_or_else(unknown)?;
 
-        let others = state.nodes().filter(|node| Some(node.id) != task.node);
-        let others = Vec::from_iter(others.map(|node| node.id));
-        let mut responses = futures_util::stream::iter(others)
+        let image = self.inspect_image(state, digest, |_| true).await;
+        let mut paths = image.ok_or_else(unknown)?.paths;
+        let is_covered = |path: &String| {
+            container
+                .mounts
+                .iter()
+                .any(|mount| Path::new("/").join(path) == Path::new(&mount.target))
+        };
+        paths.retain(|path| !is_covered(path));
+        Ok(paths)
+    }
+
+    /// Returns the first response of a node that has an image, and for which `is_complete` holds.
+    pub(crate) async fn inspect_image(
+        &self,
+        state: &State,
+        digest: Digest,
+        is_complete: fn(&wire::ListImageVolumesResponse) -> bool,
+    ) -> Option<wire::ListImageVolumesResponse> {
+        let nodes = Vec::from_iter(state.nodes().map(|node| node.id));
+        let mut responses = futures_util::stream::iter(nodes)
             .map(|node| {
-                tokio::time::timeout(INSPECT_TIMEOUT, self.image_volumes(state, node, digest))
+                tokio::time::timeout(INSPECT_TIMEOUT, self.inspect_image_on(state, node, digest))
             })
             .buffer_unordered(CONCURRENT_QUERIES);
         while let Some(response) = responses.next().await {
-            if let Ok(Some(mut paths)) = response {
-                let is_covered = |path: &String| {
-                    container
-                        .mounts
-                        .iter()
-                        .any(|mount| Path::new("/").join(path) == Path::new(&mount.target))
-                };
-                paths.retain(|path| !is_covered(path));
-                return Ok(paths);
+            if let Some(image) = response.ok().flatten().filter(is_complete) {
+                return Some(image);
             }
         }
-        Err(unknown())
+        None
     }
 
-    async fn image_volumes(
+    async fn inspect_image_on(
         &self,
         state: &State,
         node: NodeId,
         digest: Digest,
-    ) -> Option<Vec<String>> {
+    ) -> Option<wire::ListImageVolumesResponse> {
         let mut client = NodeImagesClient::new(self.channel(state.node(node)?).await.ok()?);
         let request = wire::ListImageVolumesRequest {
             digest: digest.to_string(),
         };
-        Some(
-            client
-                .list_image_volumes(request)
-                .await
-                .ok()?
-                .into_inner()
-                .paths,
-        )
+        Some(client.list_image_volumes(request).await.ok()?.into_inner())
     }
 
     async fn mounts(

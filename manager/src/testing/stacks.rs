@@ -47,6 +47,7 @@ impl ReleaseClient {
         let spec = ReleaseSpec {
             rollback_to: Some(target.number),
             atomic: false,
+            refreshes: None,
             ..target.spec.clone()
         };
         Some(requests::queue(state, self.id, spec, now))

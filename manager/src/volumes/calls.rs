@@ -1,7 +1,8 @@
-//! The calls that ask a node about its volumes, or have it rename one.
+//! The calls that ask a node about its volumes, or have it rename or delete one.
 
 pub(crate) mod standby;
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::{NodeId, TaskId};
@@ -10,8 +11,8 @@ use skep_proto::validate;
 use skep_proto::wire;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use tokio::time::timeout;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use crate::decision::{CopyReports, Output, VolumeRequest};
 use crate::raft_store::RaftStore;
@@ -57,6 +58,29 @@ impl VolumeCalls {
                 new_name,
             } => in_time(self.set_aside(node, name, *number, new_name)).await,
         }
+    }
+
+    /// Deletes copies of the volumes of a removed stack. A failure does not keep the others.
+    pub(crate) async fn delete(&self, node: NodeId, names: &[String]) -> Result<Output, Status> {
+        // A deposed leader must not delete a volume that the next deploy has created.
+        let state = self.store.read().await;
+        let state = state.map_err(|error| errors::not_read(&error))?;
+        let doomed = BTreeSet::from_iter(state.doomed_volumes().map(|(name, _)| name));
+        if !names.iter().all(|name| doomed.contains(name)) {
+            return Err(Status::aborted("the removal of the stack has moved on"));
+        }
+
+        let mut client = in_time(self.client(node)).await?;
+        let mut result = Ok(Output::Nothing);
+        for name in names {
+            let request = wire::NodeCopyRequest { name: name.clone() };
+            if let Err(status) = in_time(client.delete_copy(request)).await
+                && status.code() != Code::NotFound
+            {
+                result = Err(status);
+            }
+        }
+        result
     }
 
     async fn set_aside(

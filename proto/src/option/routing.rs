@@ -7,18 +7,22 @@ use super::{Group, ServiceOption};
 use crate::route::{self, Route};
 use crate::unit;
 
+/// The label in which a manager notes the port of the image, for the routes that name none.
+pub const IMAGE_PORT_LABEL: &str = "skep.image-port";
+
 /// The option whose value is a list of [`Route`].
 pub const ROUTE: ServiceOption = ServiceOption {
     label: "skep.route",
     flag: "route",
     key: "routes",
-    value_name: "URL,port=PORT",
+    value_name: "URL[,port=PORT]",
     values: &[],
     validate: check_routes,
     is_list: true,
     group: Group::Routing,
     heading: "Networking",
-    help: "Serve the service at a URL, such as https://shop.example.com,port=8000. Further options: strip, auth=SECRET, \
+    help: "Serve the service at a URL, such as https://shop.example.com,port=8000. The port defaults to the only one that the \
+           image exposes. Further options: strip, auth=SECRET, \
            allow=RANGE, tls=acme|internal, cert=SECRET, key=SECRET, protocol=h2c, wait=DURATION, compress, hsts, \
            redirect=URL, request-header=HEADER, response-header=HEADER, forward-auth=URL, rate-limit=RATE, \
            cors-origin=ORIGIN, exact, sticky. For more, see: skep route --help",
@@ -86,6 +90,8 @@ fn count(text: &str) -> Result<u64, String> {
 pub struct RoutingOptions {
     /// Those in its own label, without those in Traefik's labels.
     pub routes: Vec<Route>,
+    /// One of them names no port, and has that in [`IMAGE_PORT_LABEL`].
+    pub needs_image_port: bool,
     /// It has its own label, even an invalid one. Traefik's labels then do not count.
     pub has_label: bool,
     /// How long a stop waits for requests.
@@ -99,10 +105,21 @@ pub struct RoutingOptions {
 impl RoutingOptions {
     pub(super) fn parse(labels: &BTreeMap<String, String>) -> Self {
         let label = ROUTE.value(labels);
-        let routes = label.and_then(|text| Route::list(text).ok());
+        let mut routes = label
+            .and_then(|text| Route::list(text).ok())
+            .unwrap_or_default();
+        let needs_image_port = routes.iter().any(Route::lacks_port);
+        let image_port = labels
+            .get(IMAGE_PORT_LABEL)
+            .and_then(|port| port.parse().ok());
+        for route in routes.iter_mut().filter(|route| route.lacks_port()) {
+            route.port = image_port.unwrap_or(0);
+        }
+
         let drain = DRAIN.value(labels).and_then(|it| route::duration(it).ok());
         Self {
-            routes: routes.unwrap_or_default(),
+            routes,
+            needs_image_port,
             has_label: label.is_some(),
             drain: drain.unwrap_or(Duration::from_secs(30)),
             max_error_rate: MAX_ERROR_RATE

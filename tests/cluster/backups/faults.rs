@@ -365,7 +365,7 @@ fn full_disks_and_a_long_pause_fail_the_backup_and_not_the_service() {
     site.exec(ON, "db", MANY_FILES);
     site.fails(
         "volume backup --consistent --max-pause 1ms -o /tmp/db.tar db-rows",
-        "--max-pause",
+        "--backup-max-pause",
     );
     site.cluster.shell(ON, "test ! -e /tmp/db.tar");
 

@@ -623,3 +623,50 @@ fn a_registry_that_is_a_service_itself_serves_the_cluster() {
     });
     assert_eq!(digest_of(&cluster, "app"), image("2").digest());
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn a_route_without_a_port_has_the_only_one_of_its_image() {
+    let cluster = Cluster::up_with(SKEP, 1, 0, &["--insecure-registry=outside:5000"]);
+    let mut registry = Registry::new(5000, Kind::Plain);
+    for (tag, ports) in [
+        ("8000", json!({"8000/tcp": {}, "53/udp": {}})),
+        ("9000", json!({"9000/tcp": {}})),
+        ("two", json!({"80/tcp": {}, "443/tcp": {}})),
+    ] {
+        let config = json!({"Cmd": [PROGRAM, "100000"], "ExposedPorts": ports});
+        OciImage::new(vec![root(tag)], config).put(&registry.store(), "app", tag);
+    }
+    registry.start(&cluster);
+    let port = || {
+        let format = r#"{{index .Spec.Labels "skep.image-port"}}"#;
+        cluster.skep("node-1", &["service", "inspect", "-f", format, "app"])
+    };
+
+    // No node has these images.
+    create(
+        &cluster,
+        "app",
+        "0",
+        &["--route", "http://app.test", "outside:5000/app:8000"],
+    );
+    assert_eq!(port(), "8000\n");
+    cluster.skep_ok(
+        "node-1",
+        "service update -q --image outside:5000/app:9000 app",
+    );
+    assert_eq!(port(), "9000\n");
+    cluster.skep_ok("node-1", "service rollback -q app");
+    assert_eq!(port(), "8000\n");
+
+    let refused = cluster.skep_output("node-1", "service update --image outside:5000/app:two app");
+    assert!(
+        refused.code == 15 && refused.err.contains("exposes several: 80, 443"),
+        "{refused:?}"
+    );
+    cluster.skep_ok(
+        "node-1",
+        "service update -q --route http://app.test,port=80 --image outside:5000/app:two app",
+    );
+    assert_eq!(port().trim(), "");
+}

@@ -1,6 +1,6 @@
 //! Routes on real daemons. The CA is Debian's pebble, in the lab's machine `outside`.
 
-mod client;
+pub mod client;
 pub mod dns;
 
 use std::io::{Read, Write};

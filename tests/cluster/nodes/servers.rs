@@ -658,3 +658,24 @@ fn one_context_replaces_reboots_and_uninstalls_its_machines() {
     );
     servers.fails(CLIENT, "skep node uninstall node-1", "the only manager");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn two_commands_replace_a_live_manager_with_its_data() {
+    let (servers, _keys) = bare_servers(2);
+    servers.run(
+        CLIENT,
+        "skep swarm bootstrap node-1
+         skep service create --name db --mount source=rows,target=/rows --update-monitor 1ms skep/hello",
+    );
+    let file = "/var/lib/skep/volumes/rows/_data/file";
+    servers.run("node-1", &format!("echo row >{file}"));
+
+    servers.run(
+        CLIENT,
+        "skep node add --role manager node-2; skep node uninstall --move-volumes node-1",
+    );
+    assert_eq!(servers.run(CLIENT, "skep node ls -q").lines().count(), 1);
+    servers.says(CLIENT, "skep service ls", "1/1");
+    assert_eq!(servers.run("node-2", &format!("cat {file}")), "row\n");
+}

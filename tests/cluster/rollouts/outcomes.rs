@@ -58,7 +58,7 @@ fn a_rolled_back_update_is_no_rollback_target_and_fails_no_later_command() {
     expect(&tried(create), 0, "goes unnoticed");
     let bad = "service update --entrypoint /missing --update-failure-action rollback web";
     expect(&tried(bad), 10, "rolled back");
-    expect(&tried("service rollback web"), 15, "rollout undo --to");
+    expect(&tried("service rollback web"), 15, "service rollback --to");
     expect(&tried("service scale web=2"), 0, "");
 }
 

@@ -96,6 +96,13 @@ fn a_stack_token_does_the_daily_work_of_its_stack_and_removes_its_volumes() {
         lacking,
         "skep token update prod --allow 'bind=/tmp' --allow 'port=8080'",
     );
+    let building = "echo \"services:
+  a: {build: app, image: web, ports: ['8080:80']}
+networks: {default: {ipam: {config: [{subnet: 10.77.0.0/24}]}}}\" >more.yml; as prod stack deploy --build -c more.yml prod";
+    job.refuses(
+        building,
+        "skep token update prod --allow 'build=web:latest' --allow 'port=8080' --allow 'setting=subnet'",
+    );
 
     job.succeeds("skep-tested service create -d --name broken --constraint node.hostname==nowhere skep/hello");
     job.0.cluster.until("status has a problem", || {

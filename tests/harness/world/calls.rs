@@ -41,6 +41,7 @@ impl World {
                 Call::Certificate(..) => self.issue_certificate(number),
                 Call::Backup { call, .. } => self.serve_backup(number, call),
                 Call::CopyImage(..)
+                | Call::DeleteCopies(..)
                 | Call::SampleCpu
                 | Call::PlanRebalance
                 | Call::Notify(..)

@@ -364,9 +364,7 @@ fn pause_exceeded(limit: Duration, needed: Duration, clones: bool) -> BackupErro
     // The next capture may find more changes, or a colder cache.
     let enough = duration_text(Duration::from_secs((needed.max(limit) * 2).as_secs() + 1));
     let longer = if BackupOptions::parse_max_pause(&enough).is_ok() {
-        format!(
-            "allow a longer pause with --backup-max-pause {enough} (--max-pause for volume backup)"
-        )
+        format!("allow a longer pause with --backup-max-pause {enough}")
     } else {
         format!(
             "it needs up to {enough}, which --backup-max-pause cannot allow; choose a time with fewer writes"

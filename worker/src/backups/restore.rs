@@ -5,6 +5,7 @@
 
 mod in_place;
 mod load;
+mod script;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -50,6 +51,8 @@ pub(crate) struct Restore {
     is_dump: bool,
     /// The task that has loaded the dump has stopped.
     is_loaded: bool,
+    /// A script has yet to change the new copies.
+    awaits_script: bool,
     is_drill: bool,
     directory: PathBuf,
     _turn: Arc<OwnedMutexGuard<()>>,
@@ -154,6 +157,7 @@ impl Restore {
             mount_points,
             is_dump: message.dump,
             is_loaded: message.loaded,
+            awaits_script: message.awaits_script,
             is_drill: message.drill,
             directory: backups.directory().join("restores").join(id.to_string()),
             _turn: Arc::new(lock.lock_owned().await),
@@ -256,18 +260,23 @@ impl Restore {
         volumes.map(|(index, name)| (name, format!("drill-{}-{index}", self.id)))
     }
 
-    /// Downloads and verifies the copies. For a drill, it returns the source that stands in for each.
+    /// Gives each directory the name by which the service mounts it.
+    fn as_mounted(&self, copies: BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let name_of = |source: String| self.bound_by.get(&source).cloned().unwrap_or(source);
+        let copies = copies.into_iter();
+        copies
+            .map(|(source, copy)| (name_of(source), copy))
+            .collect()
+    }
+
+    /// Downloads and verifies the copies. For a drill, a load or a script, it returns the source that stands in for each.
     pub(crate) async fn fetch(
         &self,
         repository: &Repository<'_>,
         id: &str,
     ) -> Result<BTreeMap<String, String>, BackupError> {
         if self.is_dump && !self.is_loaded {
-            let copies = self.step(Self::prepare_load).await?.into_iter();
-            let name_of = |source: String| self.bound_by.get(&source).cloned().unwrap_or(source);
-            return Ok(copies
-                .map(|(source, copy)| (name_of(source), copy))
-                .collect());
+            return Ok(self.as_mounted(self.step(Self::prepare_load).await?));
         }
         if self.is_dump {
             self.fetch_beside_dump(repository, id).await?;
@@ -288,6 +297,9 @@ impl Restore {
         }
         if self.is_drill {
             return self.step(Self::install_for_drill).await;
+        }
+        if self.awaits_script {
+            return Ok(self.as_mounted(self.new_copies()));
         }
         // The tasks are stopped next, and much may have changed during the download.
         self.step(Self::check_replaceable)

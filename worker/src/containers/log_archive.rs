@@ -165,7 +165,7 @@ fn read_description(directory: &Path) -> Option<TaskLog> {
     files_in(directory).first()?;
     tracing::warn!(
         task.id = task,
-        "cannot read the description of a kept log; read the log with: skep task logs {task}"
+        "cannot read the description of a kept log; read the log with: skep service logs {task}"
     );
     let kept_at = directory.metadata().ok()?.modified().ok()?;
     Some(TaskLog {

@@ -130,6 +130,15 @@ impl Volumes {
         fs::rename(content, dir.content()).doing("restore", content)
     }
 
+    /// Returns where [`Self::stage`] has put the content.
+    pub(crate) fn staged_content(staged: &Path) -> PathBuf {
+        let dir = VolumeDir {
+            name: String::new(),
+            root: staged.to_owned(),
+        };
+        dir.content()
+    }
+
     /// Makes the directory `staged` the volume `name`. A volume of that name is first renamed to `former`. Blocks.
     pub(crate) fn install_staged(
         &self,

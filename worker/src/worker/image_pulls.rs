@@ -51,8 +51,11 @@ impl NodeImages for PullServer {
         let image =
             image.ok_or_else(|| Status::not_found(format!("this node has no image {text}")))?;
 
-        let paths = image.config.volumes.keys().cloned().collect();
-        Ok(Response::new(wire::ListImageVolumesResponse { paths }))
+        Ok(Response::new(wire::ListImageVolumesResponse {
+            paths: image.config.volumes.keys().cloned().collect(),
+            exposed_ports: image.config.exposed_ports.keys().cloned().collect(),
+            has_ports: true,
+        }))
     }
 
     async fn pull_image(

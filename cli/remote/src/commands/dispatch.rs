@@ -160,6 +160,11 @@ fn handler(command: RootCommand, options: &TargetOptions) -> Handler<'_> {
         Root::Node(NodeCommand::Reboot(args)) => over_ssh(ServersCommand::Reboot(args)),
         Root::Node(NodeCommand::Uninstall(args)) => over_ssh(ServersCommand::Uninstall(args)),
 
+        Root::Swarm(SwarmCommand::Request(SwarmRequest::Restore(args)))
+            if args.repository.is_some() =>
+        {
+            policy.call(backup::restore::cluster, args)
+        }
         Root::Swarm(SwarmCommand::Request(command)) => policy.call(swarm::run, command),
         Root::Node(NodeCommand::Request(command)) => policy.call(node::run, command),
         Root::Service(command) => policy.call(service::run, command),

@@ -2,6 +2,8 @@
 
 use skep_proto::image::RegistryAuth;
 
+use crate::stack::convert::ServiceBuild;
+
 /// When a manager resolves an image tag to a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResolveImage {
@@ -25,6 +27,8 @@ pub struct ImageOptions<'a> {
     pub logins: Option<&'a LoginLookup<'a>>,
     /// The names of the services whose images do not exist yet, and are not resolved.
     pub unbuilt: &'a [String],
+    /// The builds whose names and networks a dry run checks against the token.
+    pub builds: &'a [ServiceBuild],
     /// The stack whose images the services have taken.
     pub source: Option<&'a str>,
 }

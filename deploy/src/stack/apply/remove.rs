@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 use futures_util::future::BoxFuture;
 use skep_client::rpc;
 use skep_proto::level::{Feature, UpgradeNeeded};
@@ -22,18 +22,33 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The interval between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Removes `stack` in its turn. Unless `detach` is set, waits for its tasks to release its networks.
+/// How much of a stack is removed, and waited for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Removal {
+    /// A network that its stopping tasks still use stays.
+    Detached,
+    /// Waits for its tasks to release its networks.
+    KeepingVolumes,
+    /// Also deletes its volumes.
+    WithVolumes {
+        /// It has some, so it exists even without other objects.
+        has_volumes: bool,
+    },
+}
+
+/// Removes `stack` in its turn.
 ///
 /// # Errors
 /// Fails if the stack does not exist or one of its objects cannot be removed.
 pub fn remove<'a>(
     session: Session<'a>,
     stack: &'a str,
-    detach: bool,
+    removal: Removal,
 ) -> BoxFuture<'a, anyhow::Result<()>> {
     Box::pin(async move {
         let own = objects(session, stack).await?;
-        if own.services.is_empty() && own.networks.is_empty() && own.files.is_empty() {
+        let is_empty = own.services.is_empty() && own.networks.is_empty() && own.files.is_empty();
+        if is_empty && removal != (Removal::WithVolumes { has_volumes: true }) {
             bail!("there is no stack \"{stack}\"; list the stacks with: skep stack ls");
         }
 
@@ -56,8 +71,16 @@ pub fn remove<'a>(
             release
                 .services_left
                 .ok_or(UpgradeNeeded(Feature::Releases))?;
-            remove_services(session, &turn).await?;
-            remove_others(session, objects(session, stack).await?, detach).await
+            turn.start_removal(matches!(removal, Removal::WithVolumes { .. }))
+                .await?;
+            let error = await_removal(session, &turn).await?;
+            let detach = removal == Removal::Detached;
+            let others = remove_others(session, objects(session, stack).await?, detach).await;
+            ensure!(
+                error.is_empty(),
+                "volumes of stack {stack} are left: {error}; try again with: skep stack rm --volumes {stack}"
+            );
+            others
         };
         let removed = turn.hold(work).await;
         turn.cancel().await;
@@ -80,10 +103,8 @@ async fn objects(session: Session<'_>, stack: &str) -> anyhow::Result<ExistingOb
     Ok(present)
 }
 
-/// Has the managers remove the services, which they finish even without this client.
-async fn remove_services(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<()> {
-    turn.start_removal().await?;
-
+/// Waits until the managers have removed the services and the volumes. Returns why a volume is left, or nothing.
+async fn await_removal(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<String> {
     let mut announced = 0;
     loop {
         let release = turn.read().await?;
@@ -92,8 +113,8 @@ async fn remove_services(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Resul
         }
         announced = announced.max(release.removed.len());
 
-        if release.services_left.unwrap_or_default() == 0 {
-            return Ok(());
+        if release.services_left.unwrap_or_default() == 0 && !release.deletes_volumes {
+            return Ok(release.error);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

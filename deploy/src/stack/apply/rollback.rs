@@ -64,6 +64,7 @@ pub async fn plan_rollback(
     let request = wire::ListReleasesRequest {
         stack: stack.to_owned(),
         plan_rollback_to: Some(to.unwrap_or(0)),
+        with_volumes: false,
     };
     let response = client
         .call(rpc::LIST_RELEASES, &request)

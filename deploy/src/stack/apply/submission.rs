@@ -47,6 +47,13 @@ impl Submission {
         let mut start = wire::PlannedStack {
             stack: desired.stack.clone(),
             images_from: images.source.unwrap_or_default().to_owned(),
+            build_tags: (images.builds.iter())
+                .flat_map(|build| build.tags.iter().chain([&build.image]).cloned())
+                .collect(),
+            build_networks: (images.builds.iter())
+                .filter_map(|build| build.network.clone())
+                .filter(|name| !["", "default", "bridge", "none"].contains(&name.as_str()))
+                .collect(),
             ..Default::default()
         };
         let mut parts = Vec::new();
@@ -265,6 +272,7 @@ fn planned_service(
         spec: Some((&spec).into()),
         registry_auth: login.flatten().as_ref().map(Into::into),
         no_resolve_image: resolve == ResolveImage::Never,
+        is_unbuilt: images.unbuilt.contains(name),
         revision: step.present.as_ref().map(|present| present.revision),
         follows_tag: resolve == ResolveImage::Always && !is_pinned,
         awaits: awaited.map(|needed| needed.service.clone()).collect(),

@@ -39,7 +39,7 @@ pub struct Turn<'a> {
 pub async fn history(client: &Client, stack: &str) -> anyhow::Result<wire::ListReleasesResponse> {
     let request = wire::ListReleasesRequest {
         stack: stack.to_owned(),
-        plan_rollback_to: None,
+        ..Default::default()
     };
     match client.call(rpc::LIST_RELEASES, &request).await {
         Err(error) if error.code == Code::PermissionDenied => Ok(wire::ListReleasesResponse {
@@ -212,7 +212,7 @@ impl<'a> Turn<'a> {
             step: step.into(),
             error: error.chars().take(SUMMARY_LENGTH).collect(),
             wait_while: wait_while.into(),
-            seen_version: None,
+            ..Default::default()
         };
         self.session
             .client
@@ -221,7 +221,11 @@ impl<'a> Turn<'a> {
     }
 
     /// Waits a little for the end of a phase, and says what the release waits for unless that is `shown`.
-    async fn poll(&self, phase: ReleasePhase, shown: &mut String) -> anyhow::Result<wire::Release> {
+    pub(super) async fn poll(
+        &self,
+        phase: ReleasePhase,
+        shown: &mut String,
+    ) -> anyhow::Result<wire::Release> {
         let release = self
             .advance(ReleaseStep::Unspecified, "", phase)
             .await
@@ -285,12 +289,17 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Starts the removal of the stack's services, which goes on without its client.
-    pub(super) async fn start_removal(&self) -> anyhow::Result<()> {
-        let release = self
-            .advance(ReleaseStep::Submit, "", ReleasePhase::Unspecified)
-            .await
-            .map_err(rejected)?;
+    /// Starts the removal of the stack's services, and perhaps of its volumes, which goes on without its client.
+    pub(super) async fn start_removal(&self, delete_volumes: bool) -> anyhow::Result<()> {
+        let request = wire::AdvanceReleaseRequest {
+            stack: self.stack.clone(),
+            release: self.id(),
+            step: ReleaseStep::Submit.into(),
+            delete_volumes,
+            ..Default::default()
+        };
+        let started = self.session.client.call(rpc::ADVANCE_RELEASE, &request);
+        let release = started.await.map_err(rejected)?;
         anyhow::ensure!(release.phase() == ReleasePhase::Applying, lost());
         Ok(())
     }

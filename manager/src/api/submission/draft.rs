@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, ServiceId};
 use skep_proto::network::NetworkSpec;
-use skep_proto::wire;
+use skep_proto::{validate, wire};
 use tonic::Status;
 
 use super::request::{Submission, WantedFile};
-use crate::access::Access;
+use crate::access::{Access, Lacking};
 use crate::api::{Control, files, networks, warnings};
 use crate::jobs;
 use crate::rpc::errors;
@@ -57,6 +57,26 @@ pub(super) struct Draft {
     pub rotated: BTreeMap<FileId, u32>,
     /// The services that need new tasks for those.
     pub behind: BTreeSet<ServiceId>,
+    /// What the token lacks for the networks and builds. It is refused with what it lacks for the services.
+    pub lacking: Lacking,
+}
+
+/// Also validates the new networks.
+fn lacking_rights(state: &State, submission: &Submission) -> Result<Lacking, Refusal> {
+    let mut networks = Vec::new();
+    for (index, _, spec) in &submission.networks {
+        validate::network(spec).map_err(|error| Refusal::at(*index)(errors::invalid(&error)))?;
+        networks.push(spec);
+    }
+    Access::current(state)
+        .and_then(|access| {
+            access.lacking_beside_specs(
+                networks,
+                &submission.build_tags,
+                &submission.build_networks,
+            )
+        })
+        .map_err(Refusal::at(0))
 }
 
 impl Control {
@@ -66,7 +86,9 @@ impl Control {
         submission: Submission,
     ) -> Result<Draft, Refusal> {
         let state = state.at(self.store.now());
+        let lacking = lacking_rights(&state, &submission)?;
         let mut draft = Draft {
+            lacking,
             state: state.clone(),
             changes: Vec::new(),
             removals: Vec::new(),
@@ -205,7 +227,8 @@ impl Draft {
         }
 
         let new = NetworkId::new(rand::random());
-        let change = networks::creation(&self.state, new, spec).map_err(Refusal::at(index))?;
+        let change =
+            networks::authorized_creation(&self.state, new, spec).map_err(Refusal::at(index))?;
         self.try_change(index, &change)?;
         self.changes.push(change);
         self.networks.insert(id, new);

@@ -25,6 +25,8 @@ pub(super) struct Submission {
     pub references: BTreeSet<String>,
     /// The stack whose images are taken as they are, if any.
     pub images_from: String,
+    pub build_tags: Vec<String>,
+    pub build_networks: Vec<String>,
     pub removals: Vec<(u32, ServiceId)>,
     pub networks: Vec<(u32, NetworkId, NetworkSpec)>,
     pub files: Vec<WantedFile>,
@@ -50,6 +52,7 @@ pub(super) struct WantedService {
     pub retries: u32,
     pub retry_delay: Duration,
     pub keeps_files: bool,
+    pub is_unbuilt: bool,
     pub warnings: Vec<String>,
 }
 
@@ -66,6 +69,8 @@ impl Submission {
             stack: start.stack,
             release: start.release,
             images_from: start.images_from,
+            build_tags: start.build_tags,
+            build_networks: start.build_networks,
             references: BTreeSet::from_iter(start.references),
             ..Self::default()
         };
@@ -114,6 +119,7 @@ impl Submission {
                     retries: migration.retries,
                     retry_delay: Duration::from_millis(migration.retry_delay_ms),
                     keeps_files: service.keeps_files,
+                    is_unbuilt: service.is_unbuilt && self.release.is_empty(),
                     warnings: Vec::from_iter(
                         Some(service.warning).filter(|warning| !warning.is_empty()),
                     ),

@@ -90,13 +90,17 @@ impl Control {
         let specs = touched
             .iter()
             .map(|candidate| (&candidate.wanted.spec, candidate.old.as_deref()));
+        let lacking = std::mem::take(&mut draft.lacking);
         Access::current(&draft.state)
-            .and_then(|access| access.check_specs(specs))
+            .and_then(|access| access.check_specs(specs, lacking))
             .map_err(Refusal::at(0))?;
         for candidate in touched {
             draft
                 .pin_files(candidate)
                 .map_err(Refusal::at(candidate.wanted.index))?;
+        }
+        for candidate in &mut candidates {
+            self.complete_routes(state, candidate).await?;
         }
         plan_migrations(&draft.state, &mut candidates);
 
@@ -124,6 +128,23 @@ impl Control {
             .map_err(Refusal::blaming(wanted.index, "--affinity"))?;
         }
         Ok(())
+    }
+
+    async fn complete_routes(
+        &self,
+        state: &State,
+        candidate: &mut Candidate,
+    ) -> Result<(), Refusal> {
+        let Candidate { wanted, old, .. } = candidate;
+        if wanted.is_unbuilt {
+            return Ok(());
+        }
+        let image = &wanted.spec.task.container.image;
+        let stored = old.as_ref().and_then(|old| old.logins.of(&image.name));
+        let auth = wanted.image.auth.as_ref().or(stored.map(AsRef::as_ref));
+        let before = old.as_ref().map(|old| &*old.spec);
+        let noted = self.note_image_port(state, &mut wanted.spec, before, auth);
+        noted.await.map_err(Refusal::at(wanted.index))
     }
 
     /// Finds the current service, and resolves the image if it is new or follows its tag.
@@ -472,6 +493,7 @@ mod tests {
                 retries: 0,
                 retry_delay: Duration::ZERO,
                 keeps_files: false,
+                is_unbuilt: false,
                 warnings: Vec::new(),
             },
             old: Some(Arc::new(old)),

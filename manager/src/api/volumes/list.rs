@@ -21,7 +21,11 @@ pub fn own_copies(state: &State, node: NodeId) -> Vec<wire::VolumeCopy> {
 }
 
 /// Lists the copies of one volume, or of all if `name` is empty, on one node or on all.
-pub(super) fn copies(state: &State, name: &str, node: Option<NodeId>) -> wire::ListCopiesResponse {
+pub(in crate::api) fn copies(
+    state: &State,
+    name: &str,
+    node: Option<NodeId>,
+) -> wire::ListCopiesResponse {
     let is_asked = |it: &str| name.is_empty() || it == name;
     let mut copies = Vec::new();
     for (name, record) in state.all_volumes().filter(|it| is_asked(it.0)) {

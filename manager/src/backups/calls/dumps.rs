@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use skep_proto::ids::{RequestId, TaskId};
+use skep_proto::ids::{NodeId, RequestId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::task::{Slot, TaskState};
 use skep_proto::wire::{self, WireId};
@@ -14,7 +14,7 @@ use crate::decision::BackupOutput;
 use crate::plan::volumes::is_live;
 use crate::record::backups::millis;
 use crate::state::State;
-use crate::state::backups::{DumpStage, Part, Phase};
+use crate::state::backups::{DumpStage, Part, Phase, ScriptStage};
 
 /// The first call repeats a failing load command only for this long, so that the user sees why the second one waits.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -81,6 +81,26 @@ pub(crate) fn command(
 }
 
 impl BackupCalls {
+    async fn save_after_script(
+        &self,
+        node: NodeId,
+        restore: wire::NodeRestore,
+        task: TaskId,
+    ) -> Result<BackupOutput, Status> {
+        let request = wire::LoadDumpRequest {
+            restore: Some(restore),
+            load: Some(wire::TaskCommand {
+                task: task.to_bytes(),
+                command: String::new(),
+            }),
+            after_script: true,
+            ..Default::default()
+        };
+        self.await_node(node).await?;
+        self.client(node).await?.load_dump(request).await?;
+        Ok(BackupOutput::Done)
+    }
+
     pub(super) async fn load(
         &self,
         state: State,
@@ -90,6 +110,10 @@ impl BackupCalls {
     ) -> Result<BackupOutput, Status> {
         let (node, message) = node_restore(&state, id, Phase::Fetching)?;
         let restore = state.restores().get(&id).ok_or_else(outdated)?;
+        if restore.script_stage() == Some(ScriptStage::Running) {
+            drop(state);
+            return self.save_after_script(node, message, task).await;
+        }
         let commands = state.service_named(&restore.service).and_then(|service| {
             let dump = service.spec.options().backup.dump.as_ref()?;
             Some((&dump.load, &dump.command, dump.tolerance))
@@ -116,6 +140,7 @@ impl BackupCalls {
             start_timeout_ms: millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
+            after_script: false,
             tolerance: tolerance.unwrap_or(if restore.command.is_empty() {
                 UNCHECKED_TOLERANCE
             } else {

@@ -1,7 +1,7 @@
 //! Restores of dumps, of bind mounts that other services use, and into another service.
 
 use super::*;
-use crate::state::backups::DumpStage;
+use crate::state::backups::{DumpStage, Script, ScriptStage};
 use crate::state::owners::restore_job;
 
 fn plan_from(world: &World, service: &str, snapshot: &Snapshot) -> Result<Restore, String> {
@@ -242,4 +242,46 @@ fn a_node_gets_no_task_before_its_restored_directory() {
     world.tick();
     install(&mut world);
     assert!(is_sent(&world));
+}
+
+#[test]
+fn a_service_gets_the_data_only_after_a_script_has_changed_it_in_isolation() {
+    for is_saved in [true, false] {
+        let mut world = new_world();
+        let before = running(&world);
+        let command = vec!["scrub".to_owned()];
+        let restore = Restore {
+            script: Some(Script {
+                command: command.clone(),
+                stage: ScriptStage::Due,
+            }),
+            ..plan_from(&world, "app", &snapshot("new", 0)).unwrap()
+        };
+        world.change(Edit::Restore(RESTORE, Some(Arc::new(restore))).into());
+        world.tick();
+        fetched(&mut world);
+        elect_from_snapshot(&mut world);
+
+        let id = restore_job(RESTORE, None);
+        let task = &world.state.service(id).unwrap().spec.task;
+        let test = &task.container.health.as_ref().unwrap().test;
+        assert_eq!(*test, Some(skep_proto::spec::HealthTest::Command(command)));
+        assert_eq!(task.networks[0].network, Predefined::None.id());
+
+        let call = BackupCall::Load(RESTORE, world.state.tasks_of(id).next().unwrap().id);
+        let result = is_saved
+            .then_some(BackupOutput::Done)
+            .ok_or(ErrorKind::Refused);
+        end(&mut world, call, result);
+        world.run(10);
+        assert!(world.state.service(id).is_none());
+        assert_eq!(running(&world), before);
+
+        if is_saved {
+            fetched(&mut world);
+            install(&mut world);
+        }
+        assert_eq!(finish(&mut world).is_empty(), is_saved);
+        assert_eq!(running(&world) != before, is_saved);
+    }
 }

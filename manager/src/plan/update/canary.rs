@@ -45,7 +45,7 @@ pub enum CanaryError {
     /// The service has no canary.
     #[error(
         "service \"{0}\" has no canary; check its status with: skep rollout status {0}; roll back with: skep \
-         rollout undo {0}"
+         service rollback {0}"
     )]
     NoCanary(String),
     /// The canary has not finished deploying.

@@ -81,7 +81,8 @@ fn leave_out_routes(
         return;
     };
     items.retain(|item| {
-        let conflict = item.parse::<Route>().ok().and_then(|route| {
+        let conflict = Route::list(item).ok().and_then(|mut routes| {
+            let route = routes.pop()?;
             let why = validate::conflict(state, &spec.name, &route)?;
             Some(format!("route {}: {why}", route.url()))
         });

@@ -50,7 +50,7 @@ pub enum RollbackError {
     /// The revision before did not run, and no other version that did is left to go to.
     #[error(
         "revision {failed} of service \"{service}\" failed or never ran, so a rollback does not return to it; choose a \
-         revision from: skep rollout history {service}, then: skep rollout undo --to REVISION {service}"
+         revision from: skep rollout history {service}, then: skep service rollback --to REVISION {service}"
     )]
     Abandoned {
         /// Name of the service.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::network::Predefined;
-use skep_proto::option::{ROUTE, SEPARATOR};
+use skep_proto::option::{IMAGE_PORT_LABEL, ROUTE, SEPARATOR};
 use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{PLATFORM_LABEL, STACK_IMAGE_LABEL, ServiceSpec, TaskSpec};
 
@@ -101,6 +101,12 @@ pub(crate) fn with_version(
             Some(value) => drop(spec.labels.insert(name.to_owned(), value.clone())),
             None => drop(spec.labels.remove(name)),
         }
+    }
+    if let Some(port) = earlier.labels.get(IMAGE_PORT_LABEL)
+        && spec.options().routing.needs_image_port
+    {
+        spec.labels
+            .insert(IMAGE_PORT_LABEL.to_owned(), port.clone());
     }
     reach_as_before(&mut spec, earlier);
     spec

@@ -16,7 +16,6 @@ fn routes_are_parsed_strictly() {
     }
     for (text, error) in [
         ("a.test,port=1", "does not start with"),
-        ("http://a", "needs the port"),
         ("http://a,port=70000", "needs the port"),
         ("http://a:80,port=1", "not a host name"),
         ("http://a.*.b,port=1", "not a host name"),
@@ -33,6 +32,7 @@ fn routes_are_parsed_strictly() {
     ] {
         has(&Route::list(text).unwrap_err(), error);
     }
+    has(&"http://a".parse::<Route>().unwrap_err(), "needs the port");
     has(&users(b"# staff\nann:plain").unwrap_err(), "line 2");
 }
 

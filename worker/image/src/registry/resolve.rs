@@ -6,6 +6,8 @@ use skep_proto::image::Digest;
 use skep_proto::spec::Platform;
 
 use super::super::blob::digest_of;
+use super::super::config::{Document, ImageConfig};
+use super::super::error::ImageError;
 use super::super::manifest;
 use super::super::retry::RetryBudget;
 use super::Registries;
@@ -34,6 +36,14 @@ pub struct Resolved {
     pub platforms: Vec<Platform>,
     /// The document itself.
     pub document: Vec<u8>,
+}
+
+fn malformed(image: &Reference, reason: String) -> RegistryError {
+    RegistryError::Wrong {
+        registry: image.registry.clone(),
+        what: format!("image {}:{}", image.repository, image.tag),
+        reason,
+    }
 }
 
 impl Registries {
@@ -153,28 +163,48 @@ impl Registries {
         response.map(|_| ())
     }
 
-    async fn platforms(
+    /// Returns how an image is run, without its layers. Of an index it reads this machine's image, or else the first.
+    ///
+    /// # Errors
+    /// The error names the cause and the next step.
+    pub async fn configuration(
         &self,
         image: &Reference,
         auth: Option<&RegistryAuth>,
-        document: &[u8],
-        budget: &mut RetryBudget,
-    ) -> Result<Vec<Platform>, RegistryError> {
-        let understood = |reason: String| RegistryError::Wrong {
-            registry: image.registry.clone(),
-            what: format!("image {}:{}", image.repository, image.tag),
-            reason,
-        };
-        if manifest::is_index(document).map_err(|error| understood(error.to_string()))? {
-            let index = manifest::read_index("the index", document);
-            let index = index.map_err(|error| understood(error.to_string()))?;
-            return Ok(manifest::platforms(&index));
+    ) -> Result<ImageConfig, RegistryError> {
+        let invalid = |error: ImageError| malformed(image, error.to_string());
+        let mut document = self.resolve(image, auth).await?.document;
+        if manifest::is_index(&document).map_err(invalid)? {
+            let index = manifest::read_index("the index", &document).map_err(invalid)?;
+            let entry = manifest::choose("the image", &index)
+                .or_else(|error| index.manifests().first().ok_or(error));
+            let digest = entry.and_then(manifest::digest_of).map_err(invalid)?;
+            document = self.resolve(&image.at(digest), auth).await?.document;
         }
-        let read =
-            manifest::Manifest::read(document).map_err(|error| understood(error.to_string()))?;
+
+        let mut budget = RetryBudget::new();
+        let config = self
+            .config_document(image, auth, &document, &mut budget)
+            .await?;
+        Ok(Document::read(&config).map_err(invalid)?.config)
+    }
+
+    /// Downloads and verifies the configuration that a manifest names.
+    async fn config_document(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        manifest: &[u8],
+        budget: &mut RetryBudget,
+    ) -> Result<Vec<u8>, RegistryError> {
+        let read = manifest::Manifest::read(manifest);
+        let digest = read
+            .map_err(|error| malformed(image, error.to_string()))?
+            .config
+            .digest;
         let request = RegistryRequest {
             method: Method::GET,
-            path: format!("blobs/{}", read.config.digest),
+            path: format!("blobs/{digest}"),
             what: format!(
                 "the configuration of image {}:{}",
                 image.repository, image.tag
@@ -184,6 +214,26 @@ impl Registries {
             headers: accept("*/*"),
         };
         let config = self.read(&request, MAX_RESPONSE, budget).await?;
+        if digest_of(&config) != digest {
+            return Err(wrong(&request, "its content has a different digest"));
+        }
+        Ok(config.to_vec())
+    }
+
+    async fn platforms(
+        &self,
+        image: &Reference,
+        auth: Option<&RegistryAuth>,
+        document: &[u8],
+        budget: &mut RetryBudget,
+    ) -> Result<Vec<Platform>, RegistryError> {
+        let understood = |reason: String| malformed(image, reason);
+        if manifest::is_index(document).map_err(|error| understood(error.to_string()))? {
+            let index = manifest::read_index("the index", document);
+            let index = index.map_err(|error| understood(error.to_string()))?;
+            return Ok(manifest::platforms(&index));
+        }
+        let config = self.config_document(image, auth, document, budget).await?;
         #[derive(Deserialize)]
         struct Machine {
             #[serde(default)]
@@ -191,11 +241,8 @@ impl Registries {
             #[serde(default)]
             architecture: String,
         }
-        if digest_of(&config) != read.config.digest {
-            return Err(wrong(&request, "its content has a different digest"));
-        }
         let machine: Machine =
-            serde_json::from_slice(&config).map_err(|error| wrong(&request, &error.to_string()))?;
+            serde_json::from_slice(&config).map_err(|error| understood(error.to_string()))?;
         Ok(
             match machine.os.is_empty() || machine.architecture.is_empty() {
                 true => Vec::new(),

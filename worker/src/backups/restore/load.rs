@@ -3,7 +3,7 @@
 //! A dump cannot be loaded twice. The file `loading` says that an attempt has begun, and then why it has failed. The file
 //! `saved` says that it has succeeded, and `loaded` that a second task has found the data.
 
-mod servers;
+pub(super) mod servers;
 mod verify;
 mod writes;
 
@@ -97,7 +97,7 @@ impl Restore {
         Ok(self.load_copies())
     }
 
-    fn mark(&self, name: &str) -> Result<(), BackupError> {
+    pub(super) fn mark(&self, name: &str) -> Result<(), BackupError> {
         let marker = self.directory.join(name);
         File::create(&marker).map_err(|error| BackupError::files("create", &marker, &error))?;
         sync(&self.directory)
@@ -107,6 +107,10 @@ impl Restore {
     /// call, such as that of a new leader, waits for its turn and gets the result. A verification returns the number of missing bytes.
     pub(crate) async fn load(self, request: wire::LoadDumpRequest) -> Result<u64, BackupError> {
         let work = tokio::spawn(async move {
+            if request.after_script {
+                let task = request.load.unwrap_or_default().task;
+                return self.save_after_script(&task).await.map(|()| 0);
+            }
             if request.verify {
                 return self.verify(request).await;
             }

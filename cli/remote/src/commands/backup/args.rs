@@ -1,13 +1,11 @@
 //! The arguments of `skep backup` and `skep drill restore`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
 use crate::args::objects::ListArgs;
 use crate::args::read;
-use skep_machine::listen_addr::AddressArgs;
 
 /// Subcommands of `skep backup`.
 #[derive(Subcommand, Debug)]
@@ -34,10 +32,9 @@ pub(crate) enum BackupCommand {
     ///
     /// The service keeps running until the new copy is verified. The former copy stays, as an outdated one.
     Restore(RestoreArgs),
-    /// Make this node the only manager of a cluster whose state is in a repository.
-    ///
-    /// It is skep swarm restore without a file. Afterwards, restore the data of each service with: skep backup restore
-    RestoreCluster(RestoreClusterArgs),
+    /// Alias for swarm restore --repository.
+    #[command(hide = true)]
+    RestoreCluster(crate::commands::swarm::args::RestoreArgs),
 }
 
 #[derive(Args, Debug)]
@@ -139,7 +136,8 @@ pub(crate) struct TargetArgs {
     /// ID of a backup, or its prefix [default: the newest].
     #[arg(long, value_name = "ID")]
     pub(crate) backup: Option<String>,
-    /// Use a backup of this other service, for example to fill a staging stack.
+    /// Use a backup of this other service, for example to fill a staging stack. A restore then runs the stack's migrations,
+    /// and restarts its other services.
     #[arg(long, value_name = "SERVICE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) from: Option<String>,
     /// Fail if the task is not healthy this long after its start.
@@ -148,16 +146,22 @@ pub(crate) struct TargetArgs {
 }
 
 #[derive(Args, Debug)]
-#[command(after_help = "Example:\n  skep backup restore db --node node-2")]
+#[command(
+    after_help = "Examples:\n  skep backup restore db --node node-2\n  skep backup restore staging_db --from prod_db -- sh /scrub.sh"
+)]
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) target: TargetArgs,
     /// Show the backup, its age and the node, and change nothing.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
+    #[arg(long, alias = "dry-run")]
+    pub(crate) plan: bool,
     /// Stop the service's restore drills, and its restores that are still downloading.
-    #[arg(long, conflicts_with_all = ["node", "backup", "from", "start_timeout", "dry_run"])]
+    #[arg(long, conflicts_with_all = ["node", "backup", "from", "start_timeout", "plan", "command"])]
     pub(crate) cancel: bool,
+    /// Run this on the restored data before the service gets it, in a task without a network. It is repeated until it succeeds,
+    /// for up to --start-timeout.
+    #[arg(last = true)]
+    pub(crate) command: Vec<String>,
 }
 
 #[derive(Args, Debug)]
@@ -173,28 +177,4 @@ pub(crate) struct DrillArgs {
     /// Run this in the task until it succeeds [default: the service's --backup-drill-command, or its health check].
     #[arg(last = true)]
     pub(crate) command: Vec<String>,
-}
-
-#[derive(Args, Debug)]
-#[command(
-    after_help = "Example:\n  skep backup restore-cluster --repository s3:https://s3.example.com/backups \\\n    --password-file key.txt --env-file s3.env"
-)]
-pub(crate) struct RestoreClusterArgs {
-    /// The repository, as in skep backup config.
-    #[arg(long, value_name = "LOCATION")]
-    pub(crate) repository: String,
-    /// File with the repository's password, or `-` for standard input.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) password_file: PathBuf,
-    /// File with lines of NAME=VALUE for restic, such as AWS_ACCESS_KEY_ID.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) env_file: Option<PathBuf>,
-    /// File with the PEM certificate of the CA that signed the server's.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) cacert: Option<PathBuf>,
-    /// ID of a backup of the cluster's state, or of a service for the state that belongs to it [default: the newest].
-    #[arg(long, value_name = "ID")]
-    pub(crate) backup: Option<String>,
-    #[command(flatten)]
-    pub(crate) addresses: AddressArgs,
 }

@@ -1,4 +1,4 @@
-//! `skep backup restore`, `skep backup restore-cluster` and `skep drill restore`.
+//! `skep backup restore`, `skep swarm restore --repository` and `skep drill restore`.
 
 use std::io;
 use std::path::Path;
@@ -16,10 +16,10 @@ use skep_proto::unit::duration_text;
 use skep_proto::wire::{self, RestorePhase};
 use skep_proto::{backup, limits};
 
-use super::args::{DrillArgs, RestoreArgs, RestoreClusterArgs, TargetArgs};
+use super::args::{DrillArgs, RestoreArgs, TargetArgs};
 use super::{POLL_INTERVAL, short};
 use crate::commands::client::{Client, show_warnings};
-use crate::commands::{node_lookup, rows, swarm};
+use crate::commands::{node_lookup, rows, stack, swarm};
 use crate::output;
 
 /// Rounds down to seconds, or to tenths below a minute.
@@ -48,6 +48,8 @@ struct Plan {
     age_ms: u64,
     /// The sources that the backup lacks.
     missing: Vec<String>,
+    /// The stack whose release follows; empty for none.
+    refreshed_stack: String,
 }
 
 fn dry_run(args: &TargetArgs, command: Option<Vec<String>>) -> wire::StartRestoreRequest {
@@ -88,6 +90,7 @@ impl Plan {
             node: planned.node,
             age_ms: planned.age_ms,
             missing: Vec::new(),
+            refreshed_stack: String::new(),
         })
     }
 
@@ -96,12 +99,18 @@ impl Plan {
         client: &Client,
         args: TargetArgs,
         command: Option<Vec<String>>,
+        script: Vec<String>,
     ) -> anyhow::Result<Self> {
         let mut request = wire::StartRestoreRequest {
             node: node_lookup::reference(client, args.node.as_deref().unwrap_or_default()).await?,
+            script,
             ..dry_run(&args, command)
         };
         let planned = client.call(rpc::START_RESTORE, &request).await?;
+        ensure!(
+            planned.runs_script || request.script.is_empty(),
+            UpgradeNeeded(Feature::Refreshes)
+        );
         let entry = planned.backup.context("the manager named no backup")?;
         let sources = entry
             .sources
@@ -144,6 +153,7 @@ impl Plan {
             node: planned.node,
             age_ms: planned.age_ms,
             missing: planned.missing,
+            refreshed_stack: planned.refreshed_stack,
         })
     }
 
@@ -202,6 +212,9 @@ impl Plan {
                 RestorePhase::Starting => format!("Starting and monitoring the tasks on {node}"),
                 _ if status.node_down => format!("Waiting for {node}, which is down"),
                 _ if self.request.standby => format!("Cloning the standby copy on {node}"),
+                _ if status.running_script => {
+                    format!("Running the command on the new copy on {node}, until it succeeds")
+                }
                 _ if status.loading && !status.obstacle.is_empty() => {
                     format!(
                         "Loading the dump, after a failed attempt: {}",
@@ -232,8 +245,8 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
         return Ok(ExitCode::SUCCESS);
     }
 
-    let plan = Plan::new(client, args.target, None).await?;
-    if args.dry_run {
+    let plan = Plan::new(client, args.target, None, args.command).await?;
+    if args.plan {
         return Ok(ExitCode::SUCCESS);
     }
     plan.start(client).await?;
@@ -257,7 +270,10 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
         "Restored {service} on {node}{}.",
         plan.exceptions(&status)
     ))?;
-    Ok(ExitCode::SUCCESS)
+    if plan.refreshed_stack.is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    stack::follow_refresh(client, &plan.refreshed_stack, plan.request.request).await
 }
 
 /// Runs `skep drill restore`, with the exit codes of the other drills.
@@ -269,7 +285,7 @@ pub(in crate::commands) async fn drill(
         let plan = if args.standby {
             Plan::of_standby(client, args).await?
         } else {
-            Plan::new(client, args.target, Some(args.command)).await?
+            Plan::new(client, args.target, Some(args.command), Vec::new()).await?
         };
         plan.start(client).await.map(|()| plan)
     };
@@ -317,9 +333,16 @@ fn read_input(path: &Path) -> anyhow::Result<Vec<u8>> {
     read.with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// The state holds the cluster's keys, so it passes through memory only.
-pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow::Result<ExitCode> {
-    let password = read_input(&args.password_file)?;
+/// Runs `skep swarm restore --repository`. The state holds the cluster's keys, so it passes through memory only.
+pub(in crate::commands) async fn cluster(
+    client: &Client,
+    args: swarm::args::RestoreArgs,
+) -> anyhow::Result<ExitCode> {
+    let Some((location, password_file)) = args.repository.clone().zip(args.password_file.clone())
+    else {
+        return swarm::backup::restore(client, &args).await;
+    };
+    let password = read_input(&password_file)?;
     let text = |path: Option<&Path>| {
         let Some(path) = path else {
             return Ok(String::new());
@@ -331,7 +354,7 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
         load_images: true,
         backup: args.backup.unwrap_or_default(),
         repository: Some(wire::BackupRepository {
-            location: args.repository,
+            location,
             password: backup::password(&password)
                 .map_err(anyhow::Error::msg)?
                 .to_owned(),
@@ -351,7 +374,7 @@ pub(super) async fn cluster(client: &Client, args: RestoreClusterArgs) -> anyhow
         describe(entry, now_ms.saturating_sub(entry.time_ms))
     ))?;
     show_warnings(&response.warnings);
-    let code = swarm::backup::restore_bytes(client, &args.addresses, response).await?;
+    let code = swarm::backup::restore_bytes(client, &args.door, response).await?;
     let adopted = adopt(client, message.repository.unwrap_or_default()).await;
     adopted.context(
         "the cluster is restored, but has its former settings for backups; see: skep backup config",

@@ -12,7 +12,8 @@ use crate::args::read;
 /// Subcommands of `skep builder`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum BuilderCommand {
-    /// Build an image from a Dockerfile.
+    /// Alias for build.
+    #[command(hide = true)]
     Build(Box<BuildArgs>),
     /// Remove build cache from this node.
     Prune(PruneArgs),

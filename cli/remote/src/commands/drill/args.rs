@@ -48,7 +48,8 @@ pub(crate) enum DrillCommand {
     /// overrides (for a disk also `reserve` and `allow-shared`). A refused step is retried for the time in `wait`
     /// (60s).
     GameDay(GameDayArgs),
-    /// Show a drill's target, effects, warnings and refusals, without running it.
+    /// Alias for the --plan of a drill.
+    #[command(hide = true)]
     Plan(PlanArgs),
     /// List past drills, newest first.
     ///
@@ -93,6 +94,9 @@ pub(crate) struct CapacityArgs {
 /// The limits, probes and report options of a drill.
 #[derive(Args, Debug, Clone)]
 pub struct MeasureArgs {
+    /// Show the target, effects, warnings and refusals, without running the drill.
+    #[arg(long, conflicts_with_all = ["report", "max_recovery", "max_lost", "probe", "no_probe", "rate", "probe_timeout"])]
+    pub(crate) plan: bool,
     /// Fail the drill if tasks and service discovery take longer than this to recover.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "30s")]
     pub max_recovery: Duration,
@@ -114,7 +118,13 @@ pub struct MeasureArgs {
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "2s")]
     pub probe_timeout: Duration,
     /// Report format.
-    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    #[arg(
+        long = "format",
+        alias = "output",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     pub output: ReportFormat,
     /// Also write the report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]
@@ -174,9 +184,6 @@ pub(crate) struct AbsenceArgs {
     /// How long the node stays away. In a reboot, that begins once its tasks have stopped.
     #[arg(long = "for", value_name = "DURATION", value_parser = absence, default_value = "15s")]
     pub(crate) lasts: Duration,
-    /// Show the target, effects, warnings and refusals, without running the drill.
-    #[arg(long, conflicts_with_all = ["report", "max_recovery", "max_lost", "probe", "no_probe", "rate", "probe_timeout"])]
-    pub(crate) plan: bool,
     #[command(flatten)]
     pub(crate) measure: MeasureArgs,
 }
@@ -243,7 +250,13 @@ pub(crate) struct PlanArgs {
     #[command(flatten)]
     pub fill: FillArgs,
     /// Output format.
-    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    #[arg(
+        long = "format",
+        alias = "output",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     pub output: ReportFormat,
 }
 
@@ -259,7 +272,13 @@ pub(crate) struct GameDayArgs {
     #[arg(long)]
     pub keep_going: bool,
     /// Report format.
-    #[arg(long, value_enum, value_name = "FORM", default_value = "text")]
+    #[arg(
+        long = "format",
+        alias = "output",
+        value_enum,
+        value_name = "FORMAT",
+        default_value = "text"
+    )]
     pub output: ReportFormat,
     /// Also write the report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]

@@ -17,7 +17,7 @@ use skep_proto::drill::{DrillKind, Fill};
 
 use super::client::Client;
 use crate::output;
-use args::{AbsenceArgs, DrillCommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
+use args::{DrillCommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
 use report_file::{writable, write_report};
 
 /// Runs a `skep drill` command.
@@ -40,29 +40,28 @@ pub(crate) async fn run(client: &Client, command: DrillCommand) -> anyhow::Resul
         DrillCommand::Ls(args) => return show::ls(client, args).await,
         DrillCommand::Inspect(args) => return show::inspect(client, args).await,
         DrillCommand::Stop(args) => return stop(client, args).await,
-        DrillCommand::Reboot(args) => {
-            return absence(client, DrillKind::RestartDaemon, args).await;
-        }
-        DrillCommand::Pause(args) => return absence(client, DrillKind::Task, args).await,
+        // Each of these two is another kind with a duration.
+        DrillCommand::Reboot(args) => (
+            DrillKind::RestartDaemon,
+            args.node,
+            args.lasts,
+            args.measure,
+        ),
+        DrillCommand::Pause(args) => (DrillKind::Task, args.node, args.lasts, args.measure),
         DrillCommand::Capacity(args) => return capacity::run(client, args).await,
         DrillCommand::Restore(args) => return super::backup::restore::drill(client, args).await,
     };
-    measure_drill(client, kind, target, (lasts, fill), measure).await
-}
-
-/// Runs `skep drill reboot` or `skep drill pause`. Each is another `kind` with a duration.
-async fn absence(client: &Client, kind: DrillKind, args: AbsenceArgs) -> anyhow::Result<ExitCode> {
-    if args.plan {
+    if measure.plan {
         let params = DrillParams {
             kind,
-            target: args.node.as_deref(),
-            lasts: args.lasts,
-            fill: None,
+            target: target.as_deref(),
+            lasts,
+            fill,
             max_recovery: Duration::ZERO,
         };
-        return show_plan(client, params, args.measure.output).await;
+        return show_plan(client, params, measure.output).await;
     }
-    measure_drill(client, kind, args.node, (args.lasts, None), args.measure).await
+    measure_drill(client, kind, target, (lasts, fill), measure).await
 }
 
 async fn measure_drill(

@@ -11,8 +11,8 @@ macro_rules! details {
 /// A file is named after its command, with `_` between the words. It has one line for each paragraph, which clap wraps.
 const DETAILS: &[(&str, &str)] = details![
     "build",
+    "container_cp",
     "context_create",
-    "cp",
     "daemon",
     "drill",
     "drill_game-day",
@@ -31,8 +31,10 @@ const DETAILS: &[(&str, &str)] = details![
     "route_migrate",
     "run",
     "service",
+    "service_create",
     "service_logs",
     "service_rebalance",
+    "service_update",
     "stack_config",
     "stack_deploy",
     "swarm_bootstrap",

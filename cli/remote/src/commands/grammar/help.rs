@@ -15,12 +15,10 @@ const GROUPS: [(&str, &str); 6] = [
     ("Images", "build image builder login logout"),
     (
         "This machine",
-        "container system check install uninstall daemon",
+        "run container system check install uninstall daemon",
     ),
     ("Access and trials", "context token import demo lab"),
 ];
-/// The commands that are only named, because `container` has them too.
-const CONTAINER_HEADING: &str = "Short for container COMMAND";
 const WIDTH: usize = 80;
 const INDENT: &str = "              ";
 
@@ -43,19 +41,9 @@ pub(super) fn grouped(root: Command) -> Command {
             .iter()
             .any(|(_, names)| names.split(' ').any(|known| known == name))
     };
-    let container = root.find_subcommand("container");
-    let (short, other): (Vec<_>, Vec<_>) = shown()
-        .filter(|command| !is_grouped(command.get_name()))
-        .partition(|command| {
-            container.is_some_and(|group| group.find_subcommand(command.get_name()).is_some())
-        });
-    text += &section("Other commands", other.into_iter());
+    let other = shown().filter(|command| !is_grouped(command.get_name()));
+    text += &section("Other commands", other);
 
-    let names = Vec::from_iter(short.iter().map(|command| command.get_name())).join(", ");
-    text += &format!(
-        "{CONTAINER_HEADING}:\n{}\n\n",
-        wrapped(&names, "  ", WIDTH).join("\n")
-    );
     root.help_template(format!(
         "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}Options:\n{{options}}{{after-help}}"
     ))
@@ -89,19 +77,13 @@ mod tests {
             "{help}"
         );
 
-        let (listed, short) = help.split_once(CONTAINER_HEADING).unwrap();
-        let short = short.split_once("Options:").unwrap().0;
         for name in command()
             .get_subcommands()
             .filter(|command| !command.is_hide_set())
             .map(Command::get_name)
         {
-            let described = listed.matches(&format!("\n  {name} ")).count();
-            let named = short
-                .split([' ', ',', '\n'])
-                .filter(|word| *word == name)
-                .count();
-            assert_eq!(described + named, 1, "{name}:\n{help}");
+            let described = help.matches(&format!("\n  {name} ")).count();
+            assert_eq!(described, 1, "{name}:\n{help}");
         }
     }
 }

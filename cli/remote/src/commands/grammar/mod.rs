@@ -292,7 +292,7 @@ impl Shortcut {
 
 /// Returns the grammar of all commands.
 pub fn command() -> clap::Command {
-    help::grouped(CommandLine::command())
+    help::grouped(short::hide_duplicates(CommandLine::command()))
 }
 
 /// Parses `words`, starting with the program name.

@@ -1,12 +1,27 @@
 //! Docker's top-level shortcuts: `ps` is `container ls`.
 
+use clap::{Command, Subcommand};
+
+use crate::commands::standalone::args::StandaloneCommand;
+
 /// The note on shortcuts in `skep --help`.
-pub(crate) const SHORT_FORMS: &str = "Docker's shortcuts also work: exec, history, images, info, inspect, kill, load, logs, \
-                               pause, ps, pull, push, rmi, save, stats, tag, top, unpause.";
+pub(crate) const SHORT_FORMS: &str = "Docker's shortcuts also work: attach, commit, cp, create, diff, exec, export, history, \
+                               images, info, inspect, kill, load, logs, pause, port, ps, pull, push, rename, restart, rm, \
+                               rmi, save, start, stats, stop, tag, top, unpause, update, wait.";
+
+/// Hides the commands that the help lists below `container`, except for `run`.
+pub(super) fn hide_duplicates(root: Command) -> Command {
+    root.mut_subcommands(|command| {
+        let name = command.get_name();
+        let is_duplicate = name != "run" && StandaloneCommand::has_subcommand(name);
+        let is_hidden = command.is_hide_set() || is_duplicate;
+        command.hide(is_hidden)
+    })
+}
 
 #[cfg(test)]
 mod tests {
-    use clap::{Parser, Subcommand};
+    use clap::Parser;
 
     use super::*;
     use crate::commands::grammar::{CommandLine, RootCommand, Shortcut};
@@ -55,7 +70,7 @@ mod tests {
 
     #[test]
     fn the_help_names_each_short_form() {
-        let shortcuts = Shortcut::augment_subcommands(clap::Command::new("skep"));
+        let shortcuts = hide_duplicates(Shortcut::augment_subcommands(Command::new("skep")));
         for hidden in shortcuts
             .get_subcommands()
             .filter(|command| command.is_hide_set())

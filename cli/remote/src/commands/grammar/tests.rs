@@ -16,7 +16,6 @@ const ARGUMENTS: [&str; 18] = [
     "a --to a",
     "a --empty",
     "a --expires 1h",
-    "--repository a --password-file a",
     "a -- a",
     "a --host tcp://a --token a",
     "127.0.0.1:1 127.0.0.1:1",

@@ -9,7 +9,8 @@ use crate::args::objects::{InspectArgs, ListArgs, PruneOptions};
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum ImageCommand {
-    /// Build an image from a Dockerfile.
+    /// Alias for build.
+    #[command(hide = true)]
     Build(Box<crate::commands::build::args::BuildArgs>),
     /// Download an image from a registry to this node.
     Pull(PullArgs),
@@ -30,6 +31,7 @@ pub(crate) enum ImageCommand {
     /// Remove unused images from this node.
     Prune(PruneArgs),
     /// Show the disk usage of this node's images.
+    #[command(hide = true)]
     Df(DfArgs),
     /// Save images of this node to an archive.
     Save(SaveArgs),

@@ -1,6 +1,6 @@
 //! The arguments of `skep route`.
 
-use clap::{Args, Subcommand};
+use clap::{Arg, Args, Subcommand};
 
 use crate::args::objects::ListArgs;
 
@@ -18,9 +18,8 @@ pub(crate) enum RouteCommand {
     ///
     /// Turn it on with: skep route config --access-log on
     Logs(LogsArgs),
-    /// Serve the sites in Traefik's labels, and list what blocks the others.
-    ///
-    /// It takes the settings of `skep route config`.
+    /// Serve the sites in Traefik's labels, and list what blocks the others. It takes the flags of route config.
+    #[command(mut_args = hide_setting)]
     Migrate {
         /// Only list the sites; change nothing.
         #[arg(long)]
@@ -38,6 +37,14 @@ pub(crate) enum RouteCommand {
     },
     /// Print the root certificate of the internal CA.
     Ca,
+}
+
+/// The help of `route config` has the settings.
+fn hide_setting(flag: Arg) -> Arg {
+    let is_own = ["plan", "format", "quiet", "filter", "no-trunc"]
+        .contains(&flag.get_long().unwrap_or_default());
+    let is_hidden = flag.is_hide_set() || !is_own;
+    flag.hide(is_hidden)
 }
 
 #[derive(Args, Debug)]

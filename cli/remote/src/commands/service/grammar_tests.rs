@@ -38,7 +38,7 @@ const OF_THE_COMMAND: &[&str] = &[
     "detach",
     "quiet",
     "timeout",
-    "output",
+    "format",
     "reason",
     "with-registry-auth",
     "no-resolve-image",

@@ -20,8 +20,9 @@ pub(crate) enum StackCommand {
     History(NamedArgs),
     /// Return the tasks of a stack to an earlier release; keeps settings, runs no migration and restores no data.
     Rollback(RollbackArgs),
-    /// Show what a deploy would change; exits with 2 if there are changes.
-    Diff(DiffArgs),
+    /// Alias for deploy --plan, which only warns of an image that cannot be resolved.
+    #[command(hide = true)]
+    Diff(DeployArgs),
     /// List stacks.
     #[command(alias = "list")]
     Ls(ListArgs),
@@ -72,7 +73,7 @@ pub(crate) struct RollbackArgs {
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub(crate) timeout: Option<Duration>,
     /// Progress format [default: tty on a terminal, otherwise lines].
-    #[arg(long, value_enum, value_name = "FORM")]
+    #[arg(long = "format", alias = "output", value_enum, value_name = "FORMAT")]
     pub(crate) output: Option<OutputArg>,
 }
 
@@ -155,7 +156,13 @@ pub(crate) struct DeployArgs {
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
     /// Progress format [default: tty on a terminal, otherwise lines].
-    #[arg(long, value_enum, value_name = "FORM", conflicts_with = "plan")]
+    #[arg(
+        long = "format",
+        alias = "output",
+        value_enum,
+        value_name = "FORMAT",
+        conflicts_with = "plan"
+    )]
     pub output: Option<OutputArg>,
     #[command(flatten)]
     pub backups: BackupArgs,
@@ -194,24 +201,6 @@ pub(crate) struct OriginArgs {
     /// Send the registry logins to the nodes that run the services.
     #[arg(long)]
     pub with_registry_auth: bool,
-}
-
-/// Arguments of `skep stack diff`.
-#[derive(Args, Debug)]
-pub(crate) struct DiffArgs {
-    /// Name of the stack [default: $COMPOSE_PROJECT_NAME, or the file's name key].
-    #[arg(value_name = "STACK")]
-    pub stack: Option<String>,
-    /// Compose file options.
-    #[command(flatten)]
-    pub files: FileArgs,
-    /// Include what `deploy --prune` would remove.
-    #[arg(long)]
-    pub prune: bool,
-    #[command(flatten)]
-    pub origin: OriginArgs,
-    #[command(flatten)]
-    pub backups: BackupArgs,
 }
 
 /// Arguments of `skep stack ps` and `skep stack services`.

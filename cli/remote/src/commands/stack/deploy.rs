@@ -4,21 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use skep_client::{Code, RpcError};
 use skep_deploy::rollout::RolloutResult;
 use skep_deploy::stack::apply::{
-    self, DeployOptions, ImageOptions, ReleaseOptions, ResolveImage, Session, Turn,
+    self, DeployOptions, ImageOptions, ReleaseOptions, Removal, ResolveImage, Session, Turn,
     result_of_failure,
 };
 use skep_deploy::stack::{DesiredStack, Plan, Project, ServiceBuild, Step};
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
 
-use super::args::{BackupArgs, DeployArgs, DiffArgs, OriginArgs, ResolveArg, RmArgs};
+use super::args::{BackupArgs, DeployArgs, OriginArgs, ResolveArg, RmArgs};
 use super::connection::connect;
 use super::display::DeployProgress;
 use super::rebuild::Loaded;
-use super::volumes::StackVolumes;
-use super::{build, cancel, files, hints, promotion, rebuild};
+use super::{build, cancel, files, hints, promotion, rebuild, volumes};
 use crate::commands::client::Client;
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -119,18 +119,11 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
 
 /// Runs `skep stack deploy --plan`.
 async fn plan(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    let diff_args = DiffArgs {
-        stack: args.stack,
-        files: args.files,
-        prune: args.prune,
-        origin: args.origin,
-        backups: args.backups,
-    };
     let mode = PreviewMode::Plan {
         builds: args.build,
         atomic: args.atomic.unwrap_or(true),
     };
-    show_plan(to, diff_args, mode).await
+    show_plan(to, args, mode).await
 }
 
 /// Prints the result of a command, and returns its exit code.
@@ -153,7 +146,15 @@ async fn build_and_release(
         let taken = before_changes(options, Turn::take(session, &wanted, options, release)).await?;
         before_changes(
             options,
-            build_in_turn(client, &taken, builds, &mut wanted, args.quiet),
+            build_in_turn(
+                client,
+                session,
+                &taken,
+                builds,
+                &mut wanted,
+                options,
+                args.quiet,
+            ),
         )
         .await?;
         turn = Some(taken);
@@ -210,15 +211,31 @@ async fn before_changes<T>(
 /// If a build fails, nothing is deployed.
 async fn build_in_turn(
     client: &Client,
+    session: Session<'_>,
     turn: &Turn<'_>,
     builds: Vec<ServiceBuild>,
     wanted: &mut DesiredStack,
+    options: DeployOptions<'_>,
     quiet: bool,
 ) -> anyhow::Result<()> {
-    let Err(error) = turn.hold(build::all(client, builds, wanted, quiet)).await else {
+    let building = build::all(client, builds.clone(), wanted, quiet);
+    let Err(error) = turn.hold(building).await else {
         return Ok(());
     };
     turn.cancel().await;
+
+    // A build knows only of its own names. The leader names all that the token lacks for the deploy.
+    let cause = error.downcast_ref::<RpcError>();
+    if cause.is_some_and(|cause| cause.code == Code::PermissionDenied) {
+        let services = builds.iter().map(|build| &build.service);
+        let unbuilt = Vec::from_iter(services.map(|key| format!("{}_{key}", wanted.stack)));
+        let images = ImageOptions {
+            unbuilt: &unbuilt,
+            builds: &builds,
+            ..options.images
+        };
+        apply::compare(session, wanted, options.prune, images).await?;
+    }
     Err(RolloutResult::Refused(format!("{error:#}")).into())
 }
 
@@ -234,7 +251,7 @@ enum PreviewMode {
 ///
 /// # Errors
 /// Fails if the output cannot be written.
-pub(crate) async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<ExitCode> {
+pub(crate) async fn diff(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
     show_plan(to, args, PreviewMode::Diff).await
 }
 
@@ -242,7 +259,7 @@ pub(crate) async fn diff(to: &TargetOptions, args: DiffArgs) -> anyhow::Result<E
 /// built.
 async fn show_plan(
     to: &TargetOptions,
-    args: DiffArgs,
+    args: DeployArgs,
     mode: PreviewMode,
 ) -> anyhow::Result<ExitCode> {
     let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
@@ -334,6 +351,24 @@ async fn built_services(
     Ok(built.map(|(key, _)| format!("{stack}_{key}")).collect())
 }
 
+/// Waits for the release that follows the restore of another service's backup, and reports it like a deploy.
+pub(crate) async fn follow_refresh(
+    client: &Client,
+    stack: &str,
+    restore: Vec<u8>,
+) -> anyhow::Result<ExitCode> {
+    output::notice(&format!(
+        "Running the migrations of stack {stack}, and restarting its other services"
+    ));
+    let progress = DeployProgress::new(false, Some(OutputArg::Lines));
+    let session = Session {
+        client,
+        observer: &progress,
+    };
+    let end = apply::follow_refresh(session, stack, restore).await;
+    report(&progress, stack, &end)
+}
+
 /// Runs `skep stack rm`.
 pub(crate) async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
@@ -343,12 +378,14 @@ pub(crate) async fn remove(client: &Client, args: RmArgs) -> anyhow::Result<Exit
     };
     for_each(&args.stacks, |stack| async move {
         route::warn_of_stack_removal(client, &stack, &[]).await;
-        if !args.volumes {
-            return apply::remove(session, &stack, args.detach).await;
-        }
-        let volumes = StackVolumes::confirm(client, &stack).await?;
-        apply::remove(session, &stack, false).await?;
-        volumes.delete(client).await
+        let removal = if args.volumes {
+            volumes::confirm(client, &stack).await?
+        } else if args.detach {
+            Removal::Detached
+        } else {
+            Removal::KeepingVolumes
+        };
+        apply::remove(session, &stack, removal).await
     })
     .await
 }
@@ -365,6 +402,7 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'_> {
             false => None,
         },
         unbuilt: &[],
+        builds: &[],
         source: args.images_from.as_deref(),
     }
 }

@@ -69,7 +69,7 @@ pub(super) async fn list(client: &Client, args: NamedArgs) -> anyhow::Result<Exi
     let stack = &args.stack;
     let request = wire::ListReleasesRequest {
         stack: stack.clone(),
-        plan_rollback_to: None,
+        ..Default::default()
     };
     let releases = client.call(rpc::LIST_RELEASES, &request).await?.releases;
     if releases.is_empty() && apply::services(client, Some(stack)).await?.is_empty() {

@@ -13,16 +13,16 @@ mod hints;
 mod history;
 mod promotion;
 mod rebuild;
+mod restart;
 mod volumes;
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use serde::Serialize;
 use skep_deploy::stack::{NAMESPACE, apply};
 use skep_proto::service::Service;
-use skep_proto::spec::RestartCondition;
 use skep_proto::wire;
 
 use super::client::Client;
@@ -32,6 +32,7 @@ use crate::args::objects::ListArgs;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
 use args::{ConfigArgs, NamedArgs, StackCommand};
+pub(super) use deploy::follow_refresh;
 
 /// Runs a `skep stack` command.
 pub(crate) async fn run(
@@ -49,7 +50,10 @@ pub(crate) async fn run(
         }
         StackCommand::Services(args) => services(&Client::connect(options).await?, args).await,
         StackCommand::Logs(args) => show_logs(&Client::connect(options).await?, args).await,
-        StackCommand::Restart { stack } => restart(&Client::connect(options).await?, &stack).await,
+        StackCommand::Restart { stack } => {
+            let client = Client::connect(options).await?;
+            restart::run(&client, &stack, entries_of(&client, &stack).await?).await
+        }
         StackCommand::Rm(args) => deploy::remove(&Client::connect(options).await?, args).await,
         StackCommand::Config(args) if args.skip_interpolation => print_merged(&args),
         StackCommand::Config(args) => config(&args),
@@ -131,23 +135,6 @@ async fn service_ids(client: &Client, stack: &str) -> anyhow::Result<Vec<String>
         }
     }
     Ok(ids)
-}
-
-async fn restart(client: &Client, stack: &str) -> anyhow::Result<ExitCode> {
-    let mut names = Vec::new();
-    for entry in entries_of(client, stack).await? {
-        let Service { spec, .. } = wire::message(entry.service, "service")?;
-        // A migration that is no job has ended, and is not restarted.
-        let has_ended = entry.running == 0 && spec.task.restart.condition != RestartCondition::Any;
-        if !(spec.mode.is_job() || has_ended) {
-            names.push(spec.name.clone());
-        }
-    }
-    ensure!(
-        !names.is_empty(),
-        "stack {stack} has only jobs and services that have ended"
-    );
-    service::restart(client, &names).await
 }
 
 async fn show_logs(client: &Client, mut args: LogsArgs) -> anyhow::Result<ExitCode> {

@@ -26,7 +26,7 @@ pub(super) async fn take_images(
     );
     let request = wire::ListReleasesRequest {
         stack: source.to_owned(),
-        plan_rollback_to: None,
+        ..Default::default()
     };
     let listed = client.call(rpc::LIST_RELEASES, &request).await?;
     let origin = origin(source, &listed)?;

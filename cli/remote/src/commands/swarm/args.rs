@@ -40,7 +40,7 @@ pub(crate) enum SwarmRequest {
     UnlockKey(UnlockKeyArgs),
     /// Update cluster settings.
     Update(ClusterArgs),
-    /// Write a backup of the cluster state and keys. Run it on a manager.
+    /// Write a backup of the cluster state and keys to a file. Run it on a manager.
     Backup(BackupArgs),
     /// Restore a backup, with this node as the only manager. The node must not be in a cluster.
     ///
@@ -78,10 +78,29 @@ pub(crate) struct BackupArgs {
 
 /// Arguments of `skep swarm restore`.
 #[derive(Args, Debug)]
+#[command(
+    after_help = "Examples:\n  skep swarm restore cluster.tar\n  skep swarm restore --repository s3:https://s3.example.com/backups \\\n    --password-file key.txt --env-file s3.env"
+)]
 pub(crate) struct RestoreArgs {
     /// File written by `skep swarm backup`.
-    #[arg(value_name = "FILE")]
-    pub file: PathBuf,
+    #[arg(value_name = "FILE", required_unless_present = "repository", conflicts_with_all = ["repository", "password_file", "env_file", "cacert", "backup"])]
+    pub file: Option<PathBuf>,
+    /// Read the backup from this repository, as in skep backup config. Afterwards, restore the data of each service with: skep
+    /// backup restore
+    #[arg(long, value_name = "LOCATION", requires = "password_file")]
+    pub repository: Option<String>,
+    /// File with the repository's password, or `-` for standard input.
+    #[arg(long, value_name = "FILE")]
+    pub password_file: Option<PathBuf>,
+    /// File with lines of NAME=VALUE for restic, such as AWS_ACCESS_KEY_ID.
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Option<PathBuf>,
+    /// File with the PEM certificate of the CA that signed the server's.
+    #[arg(long, value_name = "FILE")]
+    pub cacert: Option<PathBuf>,
+    /// ID of a backup of the cluster's state, or of a service for the state that belongs to it [default: the newest].
+    #[arg(long, value_name = "ID")]
+    pub backup: Option<String>,
     /// Advertise and listen addresses.
     #[command(flatten)]
     pub door: AddressArgs,

@@ -9,7 +9,8 @@ use crate::commands::events::args::EventsArgs;
 /// Subcommands of `skep system`.
 #[derive(Subcommand, Debug)]
 pub(crate) enum SystemCommand {
-    /// Stream cluster events.
+    /// Alias for events.
+    #[command(hide = true)]
     Events(EventsArgs),
     /// Display information on this node, its cluster and its kernel.
     Info(InfoArgs),

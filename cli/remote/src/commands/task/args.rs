@@ -13,7 +13,8 @@ pub(crate) enum TaskCommand {
     Ls(ListArgs),
     /// Display detailed information on tasks.
     Inspect(InspectArgs),
-    /// Show the logs of tasks.
+    /// Alias for service logs, for tasks only.
+    #[command(hide = true)]
     Logs(LogsArgs),
     /// Run a command in a task's container, on any node. The name of a service selects its first running task.
     Exec(ExecArgs),

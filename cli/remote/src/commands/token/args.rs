@@ -94,7 +94,7 @@ pub(crate) struct CreateArgs {
     #[arg(long, value_name = "STACK", conflicts_with_all = ["role", "service", "image", "replicas", "before_update", "failure_logs"])]
     pub stack: Vec<String>,
     /// With --stack: something outside the stack that it may use, such as host=*.example.com; repeatable. KIND is host, port,
-    /// network, alias, volume, bind, secret, config, image, build, releases, service, label or setting. A refusal names the entries to add.
+    /// network, alias, volume, bind, secret, config, image, build, releases, backups, service, label or setting. A refusal names the entries to add.
     #[arg(long, value_name = "KIND=PATTERN", requires = "stack")]
     pub allow: Vec<String>,
 }

@@ -76,7 +76,7 @@ pub(crate) struct BackupArgs {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = clap::ArgAction::Set)]
     pub consistent: bool,
     /// Fail rather than freeze the containers for longer than this [default: 2s].
-    #[arg(long, value_name = "DURATION", value_parser = BackupOptions::parse_max_pause)]
+    #[arg(long = "backup-max-pause", alias = "max-pause", value_name = "DURATION", value_parser = BackupOptions::parse_max_pause)]
     pub max_pause: Option<std::time::Duration>,
 }
 

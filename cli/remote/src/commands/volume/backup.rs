@@ -76,7 +76,7 @@ pub(super) async fn capture(client: &Client, args: BackupArgs) -> anyhow::Result
 /// Saves a volume while its files may change.
 pub(super) async fn back_up(client: &Client, args: BackupArgs) -> anyhow::Result<ExitCode> {
     if args.max_pause.is_some() {
-        bail!("--max-pause has no effect with --consistent=false, which pauses nothing");
+        bail!("--backup-max-pause has no effect with --consistent=false, which pauses nothing");
     }
     let mut archive = Output::create(args.output.as_deref(), MODE)?;
     let message = wire::BackUpVolumeRequest { name: args.name };

@@ -19,7 +19,7 @@ pub(crate) struct WaitArgs {
     #[arg(long, value_name = "DURATION", value_parser = read::duration)]
     pub timeout: Option<Duration>,
     /// Progress format [default: tty on a terminal, otherwise lines].
-    #[arg(long, value_enum, value_name = "FORM")]
+    #[arg(long = "format", alias = "output", value_enum, value_name = "FORMAT")]
     pub output: Option<OutputArg>,
 }
 

@@ -1,4 +1,4 @@
-//! Stops the servers in the task that has loaded a dump. Some write their data only then.
+//! Stops the servers in the task that has loaded a dump or run a script. Some write their data only then.
 //!
 //! An ordinary stop would not do. Its grace period is too short after a large load, and a shell does not pass the signal on.
 
@@ -73,7 +73,7 @@ fn find_servers(container: &Container) -> Vec<i32> {
 }
 
 /// Fails unless each server has exited by itself, and without an error.
-pub(super) async fn stop(container: &Container) -> Result<(), BackupError> {
+pub(in crate::backups::restore) async fn stop(container: &Container) -> Result<(), BackupError> {
     let unsaved = |reason: String| {
         BackupError::Refused(format!(
             "the service may not have saved the loaded data: {reason}"

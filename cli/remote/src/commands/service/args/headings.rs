@@ -39,8 +39,21 @@ const HEADINGS: [(&str, &str); 9] = [
     ),
 ];
 
+/// The help of `service update` gives one rule for the `-add` and `-rm` of these.
+const RARE_LISTS: &str =
+    "container-label dns-option dns-search generic-resource placement-pref sysctl ulimit";
+
+/// Whether the help has a rule below the flags in place of a line for this one.
+fn follows_a_rule(name: &str) -> bool {
+    let list = name.strip_suffix("-add").or(name.strip_suffix("-rm"));
+    name.starts_with("rollback-") && name != "rollback-failure-action"
+        || list.is_some_and(|list| RARE_LISTS.split(' ').any(|rare| rare == list))
+}
+
 /// Puts a flag under its heading. A service option has one already.
 pub(super) fn group(flag: Arg) -> Arg {
+    let is_hidden = flag.is_hide_set() || flag.get_long().is_some_and(follows_a_rule);
+    let flag = flag.hide(is_hidden);
     if flag.get_help_heading().is_some() {
         return flag;
     }
@@ -76,7 +89,7 @@ mod tests {
         let names: Vec<&str> = flags.filter_map(clap::Arg::get_long).collect();
         assert_eq!(
             names,
-            ["name", "label", "detach", "quiet", "timeout", "output"]
+            ["name", "label", "detach", "quiet", "timeout", "format"]
         );
     }
 }

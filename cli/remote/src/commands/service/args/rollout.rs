@@ -205,7 +205,8 @@ pub(crate) enum RolloutCommand {
     Promote(RolloutResumeArgs),
     /// Roll a canary back; exits with 10 once the previous version runs.
     Abort(RolloutResumeArgs),
-    /// Roll a service back to an earlier revision.
+    /// Alias for service rollback.
+    #[command(hide = true)]
     Undo(RollbackArgs),
     /// Show the revision history.
     History(RolloutHistoryArgs),

@@ -123,7 +123,7 @@ pub(crate) struct UpdateArgs {
     #[arg(long, num_args = 2, value_names = ["IMAGE", "COMMAND"], action = ArgAction::Set, allow_hyphen_values = true)]
     pub before_update: Option<Vec<String>>,
     /// Go back to the last version that ran, as service rollback; not with options that change the service.
-    #[arg(long)]
+    #[arg(long, hide = true)]
     pub rollback: bool,
     /// Reason to record in the rollout history.
     #[arg(long, value_name = "TEXT")]
