@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use skep_proto::assignment::AssignedTask;
-use skep_proto::backup::is_bind;
+use skep_proto::backup::{NEW_COPY, is_bind};
 use skep_proto::expand::{self, TemplateContext, TemplateInputs};
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::level::Feature;
@@ -49,8 +49,16 @@ impl SlotVolume {
 
 /// Returns the name of a volume, or the path of a writable bind mount.
 fn source_in(mount: &Mount) -> Option<&str> {
-    let path = || mount.data_path().filter(|_| !mount.read_only);
+    let path = || {
+        let path = mount.data_path();
+        path.filter(|path| !mount.read_only && !is_new_copy(path))
+    };
     name_in(mount).map(String::as_str).or_else(path)
+}
+
+/// Whether a restore has given a path to its temporary task. No node would report that it is gone, so a record would stay.
+fn is_new_copy(path: &str) -> bool {
+    path.contains("/.backups/restores/") || path.split('/').any(|name| name.starts_with(NEW_COPY))
 }
 
 fn name_in(mount: &Mount) -> Option<&String> {
