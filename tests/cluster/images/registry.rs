@@ -668,5 +668,5 @@ fn a_route_without_a_port_has_the_only_one_of_its_image() {
         "node-1",
         "service update -q --route http://app.test,port=80 --image outside:5000/app:two app",
     );
-    assert_eq!(port().trim(), "");
+    assert_eq!(port().trim(), "<no value>");
 }
