@@ -1,7 +1,7 @@
 use super::*;
 
 /// For each command, one of these is enough to make a valid line.
-const ARGUMENTS: [&str; 18] = [
+const ARGUMENTS: [&str; 17] = [
     "",
     "a",
     "a a",
