@@ -102,6 +102,7 @@ fn a_stack_owns_the_volumes_that_it_has_declared_and_used_alone() {
 fn the_leader_deletes_the_volumes_after_their_standby_copies_and_needs_no_client() {
     let mut world = with_shop(|spec| {
         mounting(&["rows"])(spec);
+        spec.task.constraints.clear();
         spec.labels
             .insert("skep.standby".to_owned(), "5s".to_owned());
     });
