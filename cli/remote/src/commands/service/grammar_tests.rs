@@ -172,7 +172,12 @@ fn grammar(verb: &str) -> clap::Command {
 /// The flags of a command, without the service options, which both commands generate from one table.
 fn options(verb: &str) -> Vec<(String, ArgAction)> {
     let grammar = grammar(verb);
-    let shown = grammar.get_arguments().filter(|arg| !arg.is_hide_set());
+    let shown = grammar.get_arguments().filter(|arg| {
+        !arg.is_hide_set()
+            || arg
+                .get_long()
+                .is_some_and(super::args::headings::follows_a_rule)
+    });
     let named =
         shown.filter_map(|arg| Some((arg.get_long()?.to_owned(), arg.get_action().clone())));
     let is_generated = |name: &str| option::ALL.iter().any(|option| option.flag == name);

@@ -44,7 +44,7 @@ const RARE_LISTS: &str =
     "container-label dns-option dns-search generic-resource placement-pref sysctl ulimit";
 
 /// Whether the help has a rule below the flags in place of a line for this one.
-fn follows_a_rule(name: &str) -> bool {
+pub(in crate::commands::service) fn follows_a_rule(name: &str) -> bool {
     let list = name.strip_suffix("-add").or(name.strip_suffix("-rm"));
     name.starts_with("rollback-") && name != "rollback-failure-action"
         || list.is_some_and(|list| RARE_LISTS.split(' ').any(|rare| rare == list))

@@ -2,7 +2,7 @@
 
 mod container;
 mod create;
-mod headings;
+pub(super) mod headings;
 mod isolation;
 mod placement;
 mod rollout;
