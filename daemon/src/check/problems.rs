@@ -35,7 +35,7 @@ pub(crate) fn changing(data_root: &Path, ports: Option<(u16, u16)>) -> HostProbl
 pub(crate) fn closed_ports() -> io::Result<Firewall> {
     let connectivity = Connectivity::of_machine();
     let [ipv4, ipv6] = input_filters()?;
-    let ipv6 = Some(ipv6).filter(|_| connectivity != Connectivity::NoIpv6);
+    let ipv6 = (connectivity != Connectivity::NoIpv6).then_some(ipv6);
     Ok(Firewall {
         ipv4,
         ipv6: ipv6.unwrap_or_default(),

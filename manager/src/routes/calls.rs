@@ -30,9 +30,12 @@ pub(crate) struct Proxies {
     reports: watch::Sender<ProxyReports>,
     wakeups: watch::Sender<u64>,
     pub(super) dns: Arc<parking_lot::Mutex<DnsReport>>,
-    /// That of the last state that was asked for, with its log index.
-    route_index: Arc<parking_lot::Mutex<Option<(u64, Arc<RouteIndex>)>>>,
+    /// That of the last state that was asked for.
+    route_index: Arc<parking_lot::Mutex<Option<IndexedRoutes>>>,
 }
+
+/// The log index of a state, and its routes.
+type IndexedRoutes = (u64, Arc<RouteIndex>);
 
 impl Proxies {
     /// A change that a decision may wait for is announced through `wakeups`.
