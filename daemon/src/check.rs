@@ -48,13 +48,9 @@ pub fn findings(data_root: &Path, control: u16, data_path: u16) -> Vec<Finding> 
 
 /// Checks the firewall for forwarded and for incoming traffic.
 fn firewall_findings(control: u16, data_path: u16) -> Vec<Finding> {
-    let legacy = firewall::has_legacy_filter();
     let rules = firewall::read_for_nodes(&[control, data_path]);
-    let incoming = incoming::judge(&rules, legacy, control, data_path);
-    vec![
-        firewall::judge(firewall::read_for_containers(), legacy),
-        incoming,
-    ]
+    let incoming = incoming::judge(&rules, control, data_path);
+    vec![firewall::judge(firewall::read_for_containers()), incoming]
 }
 
 #[cfg(test)]

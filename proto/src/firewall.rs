@@ -93,6 +93,10 @@ pub enum FirewallProgram {
     Iptables,
     /// ip6tables, with the chain `INPUT`.
     Ip6tables,
+    /// iptables-legacy, with the chain `INPUT`.
+    LegacyIptables,
+    /// ip6tables-legacy, with the chain `INPUT`.
+    LegacyIp6tables,
     /// nft, with the family, the table and the name of the chain.
     Nftables(String),
 }
@@ -132,17 +136,17 @@ impl InputFilter {
     pub fn command_to_open(&self, ports: &[(Protocol, u16)]) -> String {
         let each = |&(protocol, port): &(Protocol, u16)| {
             let protocol = word(protocol);
+            let insert =
+                |program| format!("{program} -I INPUT -p {protocol} --dport {port} -j ACCEPT");
             match &self.program {
                 FirewallProgram::Ufw => format!("ufw allow {port}/{protocol}"),
                 FirewallProgram::Firewalld => {
                     format!("firewall-cmd --permanent --add-port={port}/{protocol}")
                 }
-                FirewallProgram::Iptables => {
-                    format!("iptables -I INPUT -p {protocol} --dport {port} -j ACCEPT")
-                }
-                FirewallProgram::Ip6tables => {
-                    format!("ip6tables -I INPUT -p {protocol} --dport {port} -j ACCEPT")
-                }
+                FirewallProgram::Iptables => insert("iptables"),
+                FirewallProgram::Ip6tables => insert("ip6tables"),
+                FirewallProgram::LegacyIptables => insert("iptables-legacy"),
+                FirewallProgram::LegacyIp6tables => insert("ip6tables-legacy"),
                 FirewallProgram::Nftables(chain) => {
                     format!("nft insert rule {chain} {protocol} dport {port} accept")
                 }

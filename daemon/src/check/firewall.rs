@@ -3,7 +3,7 @@
 use std::io;
 
 pub(super) use skep_netd::firewall::{
-    Chain, FIREWALLD, Rules, accepts_whole_hosts, has_legacy_filter, read, read_ipv6,
+    Chain, FIREWALLD, Rules, accepts_whole_hosts, read, read_ipv6,
 };
 use skep_netd::firewall::{FIX_COMMAND, blocked_forwarding};
 
@@ -35,8 +35,8 @@ pub(super) fn read_for_containers() -> io::Result<Rules> {
     Ok(rules)
 }
 
-/// Evaluates the forward chains. `legacy` is whether legacy iptables has a filter table.
-pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
+/// Evaluates the forward chains.
+pub(super) fn judge(rules: io::Result<Rules>) -> Finding {
     match rules.map(|rules| blocked_forwarding(&rules)) {
         Err(error) => {
             let found = format!("cannot read the nftables rules: {error}");
@@ -46,11 +46,6 @@ pub(super) fn judge(rules: io::Result<Rules>, legacy: bool) -> Finding {
             Finding::missing(CHECK, found, fix_command())
         }
         Ok(Some((found, fix))) => Finding::missing(CHECK, found, fix),
-        Ok(None) if legacy => Finding::degraded(
-            CHECK,
-            "legacy iptables has a filter table, which this check cannot read",
-            "check whether its policy is DROP: iptables-legacy -S FORWARD",
-        ),
         Ok(None) => Finding::ok(CHECK, "not blocked by a firewall"),
     }
 }

@@ -12,7 +12,6 @@ struct Dialect {
     /// The chain in which ufw keeps user rules.
     ufw: &'static str,
     firewalld: &'static str,
-    iptables: &'static str,
     nft: &'static str,
     /// An example of `RANGE`. The commands never open a port to all sources: access to the data path port is access to
     /// the overlay networks.
@@ -22,14 +21,12 @@ struct Dialect {
 const IPV4: Dialect = Dialect {
     ufw: "ufw-user-input",
     firewalld: "ipv4",
-    iptables: "iptables",
     nft: "ip",
     range: "10.0.0.0/24",
 };
 const IPV6: Dialect = Dialect {
     ufw: "ufw6-user-input",
     firewalld: "ipv6",
-    iptables: "ip6tables",
     nft: "ip6",
     range: "2001:db8::/64",
 };
@@ -37,26 +34,14 @@ const IPV6: Dialect = Dialect {
 /// A port that other nodes connect to, with its protocol.
 type Port = (&'static str, u16);
 
-/// Checks that both ports accept incoming traffic. `legacy` is whether legacy iptables has a filter table.
-pub(super) fn judge(
-    rules: &io::Result<Rules>,
-    legacy: bool,
-    control: u16,
-    data_path: u16,
-) -> Finding {
+/// Checks that both ports accept incoming traffic.
+pub(super) fn judge(rules: &io::Result<Rules>, control: u16, data_path: u16) -> Finding {
     let Ok(rules) = rules else {
         let found = "cannot read the nftables rules";
         return Finding::degraded(CHECK, found, "check with: nft list ruleset");
     };
     if let Some((_, finding)) = blocked(rules, control, data_path) {
         return finding;
-    }
-    if legacy {
-        return Finding::degraded(
-            CHECK,
-            "legacy iptables has a filter table, which this check cannot read",
-            "check whether it drops packets: iptables-legacy -S INPUT",
-        );
     }
     Finding::ok(CHECK, "not blocked by a firewall")
 }
@@ -96,7 +81,6 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
     let Dialect {
         ufw,
         firewalld,
-        iptables,
         nft,
         range,
     } = if rules.is_ipv6 { IPV6 } else { IPV4 };
@@ -114,7 +98,7 @@ fn closed_to(chain: &Chain, closed: &[Port], rules: &Rules) -> Finding {
         let allow =
             |(kind, port): &Port| format!("ufw allow from RANGE to any port {port} proto {kind}");
         ("ufw".to_owned(), each(&allow))
-    } else if table == "filter" && name == "INPUT" {
+    } else if let Some(iptables) = chain.iptables() {
         let accept = |(kind, port): &Port| {
             format!("{iptables} -I INPUT -s RANGE -p {kind} --dport {port} -j ACCEPT")
         };

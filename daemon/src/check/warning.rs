@@ -24,10 +24,8 @@ fn warning_for(
     ports: Option<(u16, u16)>,
 ) -> Option<String> {
     let rules: io::Result<Rules> = Ok(for_nodes);
-    // Only `skep check` reports legacy iptables: it cannot be read, and may drop nothing.
-    let incoming =
-        ports.map(|(control, data_path)| incoming::judge(&rules, false, control, data_path));
-    let forwarding = firewall::judge(Ok(for_containers), false);
+    let incoming = ports.map(|(control, data_path)| incoming::judge(&rules, control, data_path));
+    let forwarding = firewall::judge(Ok(for_containers));
     let lines: Vec<String> = incoming
         .into_iter()
         .chain([forwarding])

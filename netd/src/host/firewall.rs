@@ -20,10 +20,12 @@ use netlink_packet_netfilter::{
 use netlink_sys::{Socket, SocketAddr};
 
 use super::probe::FILTER_TABLE;
+use crate::kernel::nft_dump::legacy;
 use crate::kernel::socket::receive;
+use crate::model::input_rules;
 use crate::names::TABLE;
 
-pub use crate::kernel::nft_dump::input::{has_legacy_filter, input_filters};
+pub use crate::kernel::nft_dump::input::input_filters;
 pub use fix::{FIX_COMMAND, Program, blocked_forwarding, programs};
 
 /// The name prefix of skep's interfaces in the host namespace.
@@ -32,6 +34,8 @@ const INTERFACE_PREFIX: &[u8] = b"skep";
 const MAX_PARTS: usize = 10_000;
 /// The table of firewalld.
 pub const FIREWALLD: &str = "firewalld";
+/// What stands for the table `filter` of legacy iptables. No table of nftables has a space in its name.
+const LEGACY: &str = "filter (legacy)";
 /// The kernel's name for the set lookup expression.
 const LOOKUP: &[u8] = b"lookup";
 /// NF_DROP.
@@ -59,7 +63,21 @@ pub struct Chain {
     pub drops: bool,
 }
 
-/// A summary of the nftables rules of this network namespace.
+impl Chain {
+    /// Returns the iptables program that changes it, unless only nft does.
+    pub fn iptables(&self) -> Option<&'static str> {
+        let is_builtin = self.name == "INPUT" || self.name == "FORWARD";
+        match (self.table.as_str(), self.family == "ip6") {
+            (LEGACY, false) => Some("iptables-legacy"),
+            (LEGACY, true) => Some("ip6tables-legacy"),
+            ("filter", false) if is_builtin => Some("iptables"),
+            ("filter", true) if is_builtin => Some("ip6tables"),
+            _ => None,
+        }
+    }
+}
+
+/// A summary of the rules of this network namespace.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Rules {
     /// Whether they are the rules for IPv6.
@@ -115,7 +133,62 @@ fn read_family(wanted: NetfilterProtoFamily, ports: &[u16]) -> io::Result<Rules>
         let place = (chain.family, chain.table.clone(), chain.name.clone());
         chain.drops |= shut.get(&place) == Some(&true);
     }
+    if let Some(table) = legacy::read(rules.is_ipv6)? {
+        note_legacy(&table, ports, &mut rules);
+    }
     Ok(rules)
+}
+
+fn note_legacy(table: &legacy::Table, ports: &[u16], rules: &mut Rules) {
+    let family = if rules.is_ipv6 { "ip6" } else { "ip" };
+    let chain = |name: &str, base: &legacy::BaseChain| {
+        let last = table
+            .entries
+            .iter()
+            .rfind(|entry| entry.chain == base.chain);
+        let drops_all = last.is_some_and(|entry| {
+            let has_tests = entry.tests_address_or_interface() || names_traffic(entry);
+            !has_tests && entry.verdict == Some(input_rules::Verdict::Drop)
+        });
+        Chain {
+            family,
+            table: LEGACY.to_owned(),
+            name: name.to_owned(),
+            drops: base.drops_by_policy || drops_all,
+        }
+    };
+    rules.chains.push(chain("FORWARD", &table.forward));
+    rules.incoming.push(chain("INPUT", &table.input));
+    let names = table.names.iter();
+    rules
+        .names
+        .extend(names.map(|name| (LEGACY.to_owned(), name.clone())));
+
+    for entry in &table.entries {
+        if contains(&entry.selectors, INTERFACE_PREFIX) {
+            rules.ours.push(LEGACY.to_owned());
+        }
+        for (name, data) in &entry.matches {
+            rules
+                .with_sets
+                .extend((name == "set").then(|| LEGACY.to_owned()));
+            let named = ports
+                .iter()
+                .filter(|port| contains(data, &port.to_ne_bytes()));
+            rules
+                .named
+                .extend(named.map(|port| (LEGACY.to_owned(), *port)));
+        }
+    }
+}
+
+/// Whether a rule tests more than addresses and interfaces.
+fn names_traffic(entry: &legacy::Entry) -> bool {
+    entry.protocol.is_some() || entry.matches.iter().any(|(name, _)| name != "comment")
+}
+
+fn contains(bytes: &[u8], part: &[u8]) -> bool {
+    bytes.windows(part.len()).any(|window| window == part)
 }
 
 /// Returns the rules of the tables that filter forwarded or incoming packets. skep's own table may be large.
@@ -124,6 +197,7 @@ fn firewall_rules(
     wanted: NetfilterProtoFamily,
 ) -> io::Result<Vec<(&'static str, RuleMessage)>> {
     let chains = rules.chains.iter().chain(&rules.incoming);
+    let chains = chains.filter(|chain| chain.table != LEGACY);
     let tables: BTreeSet<_> = chains.map(|chain| (chain.family, &chain.table)).collect();
     let mut found = Vec::new();
     for (name, table) in tables {
@@ -152,7 +226,16 @@ pub fn accepts_whole_hosts(rules: &Rules) -> io::Result<bool> {
         (NetfilterProtoFamily::IPv4, &SOURCE_ADDRESS)
     };
     let all = firewall_rules(rules, family)?;
-    Ok(all.iter().any(|(_, rule)| accepts_by_source(rule, source)))
+    let legacy = legacy::read(rules.is_ipv6)?;
+    let mut legacy = legacy.iter().flat_map(|table| &table.entries);
+    let accepts = |entry: &legacy::Entry| {
+        let is_local = |name: &&[u8]| contains(&entry.selectors, name);
+        entry.verdict == Some(input_rules::Verdict::Accept)
+            && entry.tests_address_or_interface()
+            && !names_traffic(entry)
+            && !LOCAL_INTERFACES.iter().any(is_local)
+    };
+    Ok(all.iter().any(|(_, rule)| accepts_by_source(rule, source)) || legacy.any(accepts))
 }
 
 /// Returns whether a rule accepts by nothing but the source address, or an interface other than loopback and bridges of
@@ -181,8 +264,7 @@ fn accepts_by_source(rule: &RuleMessage, source: &[Payload]) -> bool {
                 }
                 ExpressionAttribute::Data(Expressions::Cmp(test)) => {
                     let bytes = bytes(test);
-                    let names = |what: &&[u8]| bytes.windows(what.len()).any(|it| it == *what);
-                    if LOCAL_INTERFACES.iter().any(names) {
+                    if LOCAL_INTERFACES.iter().any(|name| contains(&bytes, name)) {
                         return false;
                     }
                 }
@@ -254,7 +336,7 @@ fn note_rule(rule: &RuleMessage, ports: &[u16], rules: &mut Rules) {
             continue;
         };
         let bytes = bytes(expressions);
-        let names = |what: &[u8]| bytes.windows(what.len()).any(|part| part == what);
+        let names = |what: &[u8]| contains(&bytes, what);
         if names(INTERFACE_PREFIX) {
             rules.ours.push(table.clone());
         }

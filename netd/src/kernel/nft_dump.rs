@@ -3,6 +3,7 @@
 //! Attributes are read from the raw messages, so an expression that no library knows cannot fail the read.
 
 pub(crate) mod input;
+pub(crate) mod legacy;
 
 use std::io;
 
@@ -66,7 +67,7 @@ impl Object {
 /// Returns the content of netd's tables.
 pub(super) fn read(socket: &Socket) -> io::Result<Ruleset> {
     let mut ruleset = Ruleset {
-        foreign_input: input::has_legacy_filter(),
+        foreign_input: legacy::has_filter(),
         ..Ruleset::default()
     };
     let tables = dump(socket, GET_TABLE, ANY_FAMILY, &[])?;

@@ -42,6 +42,8 @@ impl From<&InputFilter> for wire::InputFilter {
             FirewallProgram::Firewalld => (wire::FirewallProgram::Firewalld, ""),
             FirewallProgram::Iptables => (wire::FirewallProgram::Iptables, ""),
             FirewallProgram::Ip6tables => (wire::FirewallProgram::Ip6tables, ""),
+            FirewallProgram::LegacyIptables => (wire::FirewallProgram::LegacyIptables, ""),
+            FirewallProgram::LegacyIp6tables => (wire::FirewallProgram::LegacyIp6tables, ""),
             FirewallProgram::Nftables(chain) => (wire::FirewallProgram::Nftables, chain.as_str()),
         };
         Self {
@@ -66,6 +68,8 @@ impl TryFrom<wire::InputFilter> for InputFilter {
                 FirewallProgram::Iptables
             }
             wire::FirewallProgram::Ip6tables => FirewallProgram::Ip6tables,
+            wire::FirewallProgram::LegacyIptables => FirewallProgram::LegacyIptables,
+            wire::FirewallProgram::LegacyIp6tables => FirewallProgram::LegacyIp6tables,
             wire::FirewallProgram::Nftables => {
                 FirewallProgram::Nftables(from.chain.replace(is_special, "_"))
             }

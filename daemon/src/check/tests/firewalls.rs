@@ -91,8 +91,8 @@ fn forwarding(batches: Vec<Vec<Edit>>) -> Finding {
 fn found_with(batches: Vec<Vec<Edit>>) -> Vec<Finding> {
     with_rules(batches, || {
         let rules = firewall::read(&[2377, 4789]);
-        let incoming = incoming::judge(&rules, false, 2377, 4789);
-        Ok(vec![firewall::judge(rules, false), incoming])
+        let incoming = incoming::judge(&rules, 2377, 4789);
+        Ok(vec![firewall::judge(rules), incoming])
     })
 }
 
@@ -172,8 +172,8 @@ fn ufw_and_firewalld_get_their_own_fix_commands() {
         names: vec![("filter".into(), "ufw-user-input".into())],
         ..Default::default()
     };
-    let judge = |rules, legacy| incoming::judge(&Ok(rules), legacy, 2377, 4789);
-    let fix = |rules| judge(rules, false).mend.unwrap();
+    let judge = |rules| incoming::judge(&Ok(rules), 2377, 4789);
+    let fix = |rules| judge(rules).mend.unwrap();
     let ufw = fix(rules("ip", "filter", "INPUT", true));
     let allow = "ufw allow from RANGE to any port 2377 proto tcp && \
                  ufw allow from RANGE to any port 4789 proto udp (RANGE: ";
@@ -185,9 +185,7 @@ fn ufw_and_firewalld_get_their_own_fix_commands() {
     assert!(fix(rules("inet", "own", "input", true)).starts_with("nft insert rule inet own"));
     let mut sets = rules("inet", "own", "input", true);
     sets.with_sets.push("own".into());
-    assert!(judge(sets, false).found.contains("a set holds the ports"));
-    let unread = judge(firewall::Rules::default(), true);
-    assert_eq!(unread.state, State::Degraded, "old iptables is not read");
+    assert!(judge(sets).found.contains("a set holds the ports"));
 }
 
 #[test]
@@ -247,16 +245,14 @@ fn other_firewalls_are_recognised() {
     };
     for drops in [false, true] {
         let rules = rules("firewalld", "filter_FORWARD", drops);
-        let found = firewall::judge(Ok(rules), false);
+        let found = firewall::judge(Ok(rules));
         assert!(found.mend.unwrap().starts_with("firewall-cmd"));
     }
     let mut docker = rules("filter", "FORWARD", true);
     docker.names.push(("filter".into(), "DOCKER-USER".into()));
-    let found = firewall::judge(Ok(docker), false);
+    let found = firewall::judge(Ok(docker));
     assert!(found.found.contains("(Docker)") && found.mend.unwrap().ends_with(" check --fix"));
-    let found = firewall::judge(Ok(firewall::Rules::default()), true);
-    assert_eq!(found.state, State::Degraded);
-    let found = firewall::judge(Err(io::Error::from_raw_os_error(libc::EPERM)), false);
+    let found = firewall::judge(Err(io::Error::from_raw_os_error(libc::EPERM)));
     assert_eq!(found.state, State::Degraded);
 }
 

@@ -36,17 +36,13 @@ fn program(chain: &Chain, rules: &Rules) -> Option<Program> {
     };
     if chain.table == FIREWALLD {
         Some(Program::Firewalld)
-    } else if !chain.drops || !is_iptables(chain) {
+    } else if !chain.drops || chain.iptables().is_none() {
         None
     } else if has("ufw-user-input") || has("ufw6-user-input") {
         Some(Program::Ufw)
     } else {
         has("DOCKER-USER").then_some(Program::Docker)
     }
-}
-
-fn is_iptables(chain: &Chain) -> bool {
-    chain.table == "filter" && chain.name == "FORWARD"
 }
 
 /// Returns what drops the forwarded packets of containers, and the commands that allow them.
@@ -61,10 +57,10 @@ pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
         name,
         ..
     } = chain;
-    let (iptables, version, blocked) = if *family == "ip6" {
-        ("ip6tables", "v6", "IPv6 egress of containers")
+    let (version, blocked) = if *family == "ip6" {
+        ("v6", "IPv6 egress of containers")
     } else {
-        ("iptables", "v4", "container egress and published ports")
+        ("v4", "container egress and published ports")
     };
     let (owner, fix) = match program(chain, rules) {
         Some(Program::Firewalld) => {
@@ -76,7 +72,7 @@ pub fn blocked_forwarding(rules: &Rules) -> Option<(String, String)> {
         }
         Some(Program::Ufw) => (" (ufw)", FIX_COMMAND.to_owned()),
         Some(Program::Docker) => (" (Docker)", FIX_COMMAND.to_owned()),
-        None if is_iptables(chain) => (
+        None if let Some(iptables) = chain.iptables() => (
             "",
             format!(
                 "{iptables} -I FORWARD -i skep+ -j ACCEPT && {iptables} -I FORWARD -o skep+ -j ACCEPT \

@@ -6,18 +6,17 @@ use std::io;
 
 use libc::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
-use skep_proto::firewall::{FirewallProgram, InputFilter, PortSet};
+use skep_proto::firewall::{ClosedPorts, FirewallProgram, InputFilter, PortSet};
 
 use super::{
-    ANY_FAMILY, GET_CHAIN, GET_ELEMENTS, GET_RULE, Object, attributes, dump, find, number, text_of,
+    ANY_FAMILY, GET_CHAIN, GET_ELEMENTS, GET_RULE, Object, attributes, dump, find, legacy, number,
+    text_of,
 };
 use crate::kernel::nft_expr::text;
 use crate::model::input_rules::{Chains, Condition, Rule, Verdict, closed};
 use crate::names::TABLE;
 use crate::nft::Family;
 
-/// The file that lists the tables of legacy iptables.
-const LEGACY: &str = "/proc/net/ip_tables_names";
 /// NF_INET_LOCAL_IN.
 const INPUT_HOOK: u32 = 1;
 const TCP: u8 = 6;
@@ -29,12 +28,6 @@ const IPV6: u8 = 10;
 const NEW: u32 = 8;
 /// The numbers of the first data register, in both numberings.
 const FIRST_REGISTER: [u32; 2] = [1, 8];
-
-/// Returns whether legacy iptables has a filter table.
-pub fn has_legacy_filter() -> bool {
-    let tables = std::fs::read_to_string(LEGACY).unwrap_or_default();
-    tables.lines().any(|table| table == "filter")
-}
 
 fn drops_by_policy(chain: &Object) -> bool {
     number(chain.get(&[5])) == Some(0)
@@ -48,7 +41,7 @@ pub(super) fn is_filter(chain: &Object, family: Family) -> bool {
         && (drops_by_policy(chain) || number(chain.get(&[6])).is_some_and(|rules| rules > 0))
 }
 
-/// Returns the ports that the nftables rules of this network namespace close to IPv4 clients, and to IPv6 clients.
+/// Returns the ports that the rules of this network namespace close to IPv4 clients, and to IPv6 clients.
 ///
 /// # Errors
 /// Fails if the rules cannot be read.
@@ -75,19 +68,67 @@ fn filter_of(socket: &Socket, chains: &[Object], family: Family) -> io::Result<I
             sets: BTreeMap::new(),
         };
         let rules = dump(socket, GET_RULE, table.family, &[text(1, &table.name)])?;
-        let mut blocks_more = false;
-        for (protocol, all) in [(TCP, &mut filter.tcp), (UDP, &mut filter.udp)] {
-            let chains = table.chains(&rules, protocol)?;
-            let own = closed(&chains, &base.text(3), drops_by_policy(base));
-            blocks_more |= !own.blocked.without(&all.blocked).is_empty();
-            all.blocked = all.blocked.union(&own.blocked);
-            all.restricted = all.restricted.union(&own.restricted);
-        }
-        if blocks_more {
-            filter.program = program(base, chains);
-        }
+        let own = [table.chains(&rules, TCP)?, table.chains(&rules, UDP)?];
+        let own = own.map(|chains| closed(&chains, &base.text(3), drops_by_policy(base)));
+        add_chain(&mut filter, own, program(base, chains));
+    }
+
+    let is_ipv6 = family == Family::Ip6;
+    if let Some(table) = legacy::read(is_ipv6)? {
+        let own = [TCP, UDP].map(|protocol| legacy_chains(&table, protocol));
+        let base = &table.input;
+        let own = own.map(|chains| closed(&chains, &base.chain, base.drops_by_policy));
+        add_chain(&mut filter, own, legacy_program(&table, is_ipv6));
     }
     Ok(filter)
+}
+
+/// Adds what a base chain closes for TCP and for UDP.
+fn add_chain(filter: &mut InputFilter, closed: [ClosedPorts; 2], program: FirewallProgram) {
+    let mut blocks_more = false;
+    for (all, own) in [&mut filter.tcp, &mut filter.udp].into_iter().zip(closed) {
+        blocks_more |= !own.blocked.without(&all.blocked).is_empty();
+        all.blocked = all.blocked.union(&own.blocked);
+        all.restricted = all.restricted.union(&own.restricted);
+    }
+    if blocks_more {
+        filter.program = program;
+    }
+}
+
+fn legacy_chains(table: &legacy::Table, protocol: u8) -> Chains {
+    let mut chains = Chains::new();
+    for entry in &table.entries {
+        let mut tests = Tests::none();
+        if entry.tests_address_or_interface() {
+            tests.doubt();
+        }
+        if let Some((number, is_inverted)) = entry.protocol {
+            tests.require((number == u16::from(protocol)) != is_inverted);
+        }
+        for (name, info) in &entry.matches {
+            tests.extension(name, info);
+        }
+        let rule = entry
+            .verdict
+            .clone()
+            .map(|verdict| tests.ending_in(verdict));
+        chains.entry(entry.chain.clone()).or_default().extend(rule);
+    }
+    chains
+}
+
+fn legacy_program(table: &legacy::Table, is_ipv6: bool) -> FirewallProgram {
+    let known = table.names.iter().find_map(|name| match name.as_str() {
+        "ufw-user-input" | "ufw6-user-input" => Some(FirewallProgram::Ufw),
+        "INPUT_ZONES" => Some(FirewallProgram::Firewalld),
+        _ => None,
+    });
+    known.unwrap_or(if is_ipv6 {
+        FirewallProgram::LegacyIp6tables
+    } else {
+        FirewallProgram::LegacyIptables
+    })
 }
 
 fn program(base: &Object, chains: &[Object]) -> FirewallProgram {
@@ -133,6 +174,14 @@ struct Tests {
 }
 
 impl Tests {
+    fn none() -> Self {
+        Self {
+            ports: PortSet::all(),
+            condition: Condition::ALWAYS,
+            loaded: Loaded::Unknown,
+        }
+    }
+
     fn limit(&mut self, ports: &PortSet, is_inverted: bool) {
         let inverse = is_inverted.then(|| ports.complement());
         self.ports = self.ports.intersection(inverse.as_ref().unwrap_or(ports));
@@ -219,17 +268,16 @@ impl Tests {
     }
 
     /// Reads a match of iptables, whose numbers are in the byte order of the machine.
-    fn extension(&mut self, data: &[u8]) {
+    fn extension(&mut self, name: &str, info: &[u8]) {
         const MAX_PORTS: usize = 15;
         const FOR_DESTINATION: u8 = 1;
         const INVERTED_DESTINATION: u8 = 2;
 
-        let info = find(data, &[3]).unwrap_or_default();
         let byte = |at: usize| info.get(at).copied().unwrap_or(0);
         let word = |at: usize| u16::from_ne_bytes([byte(at), byte(at + 1)]);
-        match text_of(find(data, &[1])).as_str() {
+        match name {
             "comment" => {}
-            name @ ("tcp" | "udp") => {
+            "tcp" | "udp" => {
                 let inverted = byte(if name == "tcp" { 11 } else { 8 });
                 if (word(4), word(6)) != (0, u16::MAX) {
                     let ports = PortSet::of([(word(4), word(6))]);
@@ -307,11 +355,7 @@ impl ForeignTable<'_> {
 
     /// Returns a rule for each verdict that a list of expressions has.
     fn read_rule(&mut self, expressions: &[u8], protocol: u8) -> io::Result<Vec<Rule>> {
-        let mut tests = Tests {
-            ports: PortSet::all(),
-            condition: Condition::ALWAYS,
-            loaded: Loaded::Unknown,
-        };
+        let mut tests = Tests::none();
         for (_, expression) in attributes(expressions) {
             let name = text_of(find(expression, &[1]));
             let data = find(expression, &[2]).unwrap_or_default();
@@ -322,7 +366,10 @@ impl ForeignTable<'_> {
                 "bitwise" => tests.mask(data),
                 "cmp" => tests.compare(data),
                 "range" => tests.range(data),
-                "match" => tests.extension(data),
+                "match" => {
+                    let info = find(data, &[3]).unwrap_or_default();
+                    tests.extension(&text_of(find(data, &[1])), info);
+                }
                 // Its destination is the register for verdicts.
                 "lookup" if number(find(data, &[3])) == Some(0) => return self.map(&tests, data),
                 "lookup" => self.look_up(&mut tests, data)?,
@@ -435,9 +482,14 @@ mod tests {
                  chain input {{ type filter hook input priority 0; {rules}; }}
              }}"
         );
+        verdicts_after(is_ipv6, format!("nft '{ruleset}'"))
+    }
+
+    fn verdicts_after(is_ipv6: bool, script: String) -> String {
         let read = move || {
             nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
-            assert!(Command::new("nft").arg(ruleset).status().unwrap().success());
+            let status = Command::new("sh").args(["-ec", &script]).status();
+            assert!(status.unwrap().success(), "{script}");
             input_filters().unwrap()[usize::from(is_ipv6)].tcp.clone()
         };
         let closed = std::thread::spawn(read).join().unwrap();
@@ -493,6 +545,37 @@ mod tests {
             ),
         ] {
             assert_eq!(verdicts("inet", false, rules), expected, "{rules}");
+        }
+    }
+
+    #[test]
+    fn legacy_iptables_is_read_like_nftables() {
+        if !std::path::Path::new("/proc/net/ip6_tables_names").exists() {
+            println!("SKIPPED legacy iptables: the kernel has not loaded it");
+            return;
+        }
+        for (rules, expected) in [
+            ("-P FORWARD DROP; -P OUTPUT DROP; -A INPUT -p tcp", "......"),
+            ("-P INPUT DROP; -A INPUT -i lo -j ACCEPT", "bbbbbb"),
+            (
+                "-A INPUT -p tcp --dport 2:3 -j ACCEPT; -A INPUT -p udp --dport 1 -j ACCEPT; -A INPUT -j REJECT",
+                "b..bbb",
+            ),
+            (
+                "-P INPUT DROP; -N web; -A INPUT -j web; -A web -p tcp --dport 1 -j RETURN; \
+                 -A web -p tcp -m multiport --dports 1,4 -j ACCEPT; -A INPUT -i eth1 -p tcp --dport 6 -j ACCEPT",
+                "bbb.br",
+            ),
+            (
+                "-N none; -A INPUT -p tcp --dport 5 -g none; -A INPUT ! -p udp -j DROP",
+                "bbbb.b",
+            ),
+        ] {
+            for (is_ipv6, program) in [(false, "iptables"), (true, "ip6tables")] {
+                let each = |rule| format!("xtables-legacy-multi {program} -w {rule}\n");
+                let script = rules.split(';').map(each).collect();
+                assert_eq!(verdicts_after(is_ipv6, script), expected, "{rules}");
+            }
         }
     }
 
