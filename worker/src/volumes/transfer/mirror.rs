@@ -6,6 +6,7 @@
 mod differences;
 mod fanotify;
 mod large_files;
+mod mapping_trace;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -476,9 +477,8 @@ impl<'a> Pass<'a> {
 
     fn update_content(&mut self, node: &Node, source: &File, copy: &File) -> io::Result<()> {
         let is_running = self.writers == Writers::Running;
-        let may_follow = is_running && !self.open_files.had_unseen_writer(&node.about);
         let large_files = &mut self.mirror.large_files;
-        let ranges = large_files.begin_update(&node.path, [source, copy], may_follow)?;
+        let ranges = large_files.begin_update(&node.path, [source, copy], is_running)?;
 
         let mut step = || {
             self.mirror.follow_changes();

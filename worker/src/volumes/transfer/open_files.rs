@@ -65,12 +65,6 @@ impl OpenFiles {
         self.access(about).is_none()
     }
 
-    /// Whether the last scan has found a writer with a mapping or with direct I/O. It proves nothing about later ones.
-    pub(super) fn had_unseen_writer(&self, about: &Metadata) -> bool {
-        let files = self.scan.as_ref().and_then(|scan| scan.files.as_ref());
-        files.and_then(|files| files.get(&(about.dev(), about.ino()))) == Some(&Access::Writable)
-    }
-
     /// Keeps what it knows, for a pass that has no time for a scan.
     pub(super) fn finalized(self) -> Self {
         Self {
@@ -108,6 +102,13 @@ impl Scan {
             files: files.ok(),
         }
     }
+}
+
+/// Returns the files that some process has mapped for writing, or has open for direct I/O.
+pub(super) fn with_unseen_writers() -> io::Result<HashSet<FileId>> {
+    let mut files = list_files()?;
+    files.retain(|_, access| *access == Access::Writable);
+    Ok(files.into_keys().collect())
 }
 
 fn list_files() -> io::Result<Files> {

@@ -1,9 +1,10 @@
 //! Lets the passes of a capture compare only the written parts of large files on ext4, which has no reflinks.
 //!
-//! The trace of writes is only a hint, since some writes leave none. So a patched copy is verified after the freeze: it
-//! may differ from its source only where the trace has seen a later write. Blocks.
+//! A file that is written through a mapping or with direct I/O is compared whole. In case a kernel has yet another way to
+//! write, a patched copy is verified after the freeze: it may differ from its source only where the trace has seen a later
+//! write. Blocks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, Metadata};
 use std::io;
 use std::ops::Range;
@@ -12,7 +13,9 @@ use std::path::{Path, PathBuf};
 
 use super::Interrupt;
 use super::differences;
+use super::mapping_trace::MappingTrace;
 use super::write_trace::{Inode, Touched, WriteTrace};
+use crate::volumes::transfer::open_files;
 use crate::volumes::transfer::pages::PAGE;
 
 /// Comparing a smaller file takes a few milliseconds.
@@ -63,12 +66,63 @@ struct Pair {
     is_untraceable: bool,
 }
 
+impl Pair {
+    fn is_traced(&self, traces: Option<&Traces>) -> bool {
+        !self.is_untraceable && traces.is_some_and(|traces| traces.shows_all_writes(self.inodes[0]))
+    }
+}
+
+/// What the kernel reports on the writers of one file system.
+#[derive(Debug)]
+struct Traces {
+    device: u64,
+    writes: WriteTrace,
+    mappings: MappingTrace,
+    /// The files that have had a writer with a mapping or with direct I/O. `None` if any may have had one.
+    unseen: Option<HashSet<Inode>>,
+}
+
+impl Traces {
+    fn start((device, copy): Inode, source_device: u64) -> io::Result<Self> {
+        Ok(Self {
+            device: source_device,
+            writes: WriteTrace::start(&format!("skep-{device}-{copy}"), source_device)?,
+            mappings: MappingTrace::start()?,
+            // This comes last, so that the traces report what it misses.
+            unseen: Some(open_files::with_unseen_writers()?),
+        })
+    }
+
+    fn shows_all_writes(&self, inode: Inode) -> bool {
+        let unseen = self.unseen.as_ref().filter(|_| inode.0 == self.device);
+        unseen.is_some_and(|files| !files.contains(&inode))
+    }
+
+    /// Reports the writes that it shows. Fails if an event of theirs was lost.
+    fn drain(&mut self, listener: &mut dyn FnMut(Inode, Touched)) -> io::Result<()> {
+        let mut note = |inode: Inode| {
+            if let Some(files) = self.unseen.as_mut().filter(|_| inode.0 == self.device) {
+                files.insert(inode);
+            }
+        };
+        let mappings = self.mappings.drain(&mut note);
+        let writes = self.writes.drain(&mut |inode, touched| match touched {
+            Touched::Unknown => note(inode),
+            _ => listener(inode, touched),
+        });
+        // A mapping outlasts the pass that has lost its record.
+        self.unseen
+            .take_if(|files| mappings.is_err() || files.len() > MAX_RANGES);
+        writes
+    }
+}
+
 /// The large files that the passes of one capture have updated.
 #[derive(Debug, Default)]
 pub(super) struct LargeFiles {
     /// Whether more files may be followed.
     pub(super) is_on: bool,
-    trace: Option<WriteTrace>,
+    trace: Option<Traces>,
     pairs: Vec<Pair>,
 }
 
@@ -79,7 +133,8 @@ fn inode(about: &Metadata) -> Inode {
 impl LargeFiles {
     /// Whether the next pass will compare only parts of some file.
     pub(super) fn follows_any(&self) -> bool {
-        self.pairs.iter().any(|pair| !pair.is_untraceable)
+        let traces = self.trace.as_ref();
+        self.pairs.iter().any(|pair| pair.is_traced(traces))
     }
 
     /// Keeps the kernel's buffers from overflowing.
@@ -93,6 +148,7 @@ impl LargeFiles {
             };
             let bytes = |block: u64| block.saturating_mul(pair.block_size);
             let range = match touched {
+                Touched::Unknown => return,
                 Touched::Bytes(range) => range,
                 // The blocks beside them may have been cleared in part.
                 Touched::Blocks(range) => {
@@ -125,7 +181,7 @@ impl LargeFiles {
         let inodes = [inode(&about), inode(&copy.metadata()?)];
         if let Some(pair) = self.pairs.iter_mut().find(|pair| pair.inodes == inodes) {
             let written = pair.written.replace(Written::default());
-            let written = written.filter(|_| self.is_on && !pair.is_untraceable);
+            let written = written.filter(|_| self.is_on && pair.is_traced(self.trace.as_ref()));
             pair.is_patched = written.is_some();
             return Ok(written.as_ref().map(Written::ranges));
         }
@@ -160,13 +216,13 @@ impl LargeFiles {
     }
 
     /// Starts the trace if it can report the writes to `source`.
-    fn traces(&mut self, source: &File, (device, copy): Inode) -> io::Result<bool> {
+    fn traces(&mut self, source: &File, copy: Inode) -> io::Result<bool> {
         let kind = rustix::fs::fstatfs(source)?.f_type;
         if u32::try_from(kind).ok() != u32::try_from(libc::EXT4_SUPER_MAGIC).ok() {
             return Ok(false);
         }
         if self.trace.is_none() {
-            let started = WriteTrace::start(&format!("skep-{device}-{copy}"));
+            let started = Traces::start(copy, source.metadata()?.dev());
             self.trace = started
                 .inspect_err(|error| {
                     tracing::debug!(%error, "cannot trace writes, so each pass compares whole files");

@@ -476,13 +476,29 @@ fn a_frozen_pass_compares_only_what_was_written_to_a_large_file() {
 }
 
 #[test]
+fn a_writer_with_a_mapping_or_direct_io_has_the_whole_file_compared() {
+    let mapped = "python3 -c 'import mmap; file = open(\"file\", \"r+b\"); mmap.mmap(file.fileno(), 0)[36864] = 0'";
+    let direct = "dd if=/dev/zero of=file bs=4k seek=9 count=1 oflag=direct conv=notrunc";
+    for writer in [mapped, direct] {
+        let Some(mut large) = LargeFile::new() else {
+            return;
+        };
+        shell(large.directories[0].path(), writer);
+        large.pass(Writers::Frozen, &|| Ok(())).unwrap();
+        assert!(large.is_equal(), "{writer}");
+    }
+}
+
+#[test]
 fn a_write_that_the_trace_misses_fails_the_verification_and_reaches_the_next_copy() {
     for is_verified in [true, false] {
         let Some(mut large) = LargeFile::new() else {
             return;
         };
-        let direct = "dd if=/dev/zero of=file bs=4k seek=9 count=1 oflag=direct conv=notrunc";
-        shell(large.directories[0].path(), direct);
+        // No known write escapes the traces, so the copy is changed instead.
+        let damage = "dd if=/dev/zero of=copy/file bs=4k seek=9 count=1 conv=notrunc";
+        shell(large.directories[1].path(), damage);
+        large.writer.write_all_at(b"rows", 0).unwrap();
         // The pass after this one proves the file's stamp.
         hashes::next_tick();
         large.mirror.note_freeze();

@@ -1,6 +1,6 @@
 //! Has the kernel report which bytes of files on ext4 are written; see its `Documentation/trace/ftrace.rst`.
 //!
-//! Writes to a mapping and direct I/O cause no event.
+//! Writes to a mapping cause no event, and direct I/O only one at its start.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -15,6 +15,8 @@ use skep_fs::walk::by_descriptor;
 /// A write has one event before its bytes change, and one after. The last event stands for truncation and for holes.
 const EVENTS: &str = "ext4:ext4_write_begin ext4:ext4_da_write_begin ext4:ext4_write_end ext4:ext4_da_write_end \
                       ext4:ext4_journalled_write_end ext4:ext4_es_remove_extent";
+/// The start of direct I/O. Its filter selects IOMAP_WRITE.
+const DIRECT_EVENT: &str = "events/iomap/iomap_iter";
 /// For each processor. It holds the events of about 40,000 writes.
 const BUFFER_KIB: &str = "4096";
 /// The kernel formats at most a page at a time, and returns whole lines if that fits.
@@ -31,6 +33,8 @@ pub(super) enum Touched {
     Bytes(Range<u64>),
     /// In blocks of the file system.
     Blocks(Range<u64>),
+    /// A write has begun whose end the trace does not show.
+    Unknown,
 }
 
 /// A trace instance of its own, in a mount that no other program sees.
@@ -60,7 +64,7 @@ impl Drop for Instance {
 
 impl WriteTrace {
     /// Takes over an instance of that name, which a killed daemon has left.
-    pub(super) fn start(name: &str) -> io::Result<Self> {
+    pub(super) fn start(name: &str, device: u64) -> io::Result<Self> {
         let context = fsopen("tracefs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&context)?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;
@@ -74,6 +78,10 @@ impl WriteTrace {
 
         let file = |name| instance.path.join(name);
         let buffers = File::options().write(true).open(file("free_buffer"))?;
+        // The kernel's own form of a device number.
+        let device = rustix::fs::major(device) << 20 | rustix::fs::minor(device);
+        let direct = format!("dev == {device} && flags & 1");
+        fs::write(file(DIRECT_EVENT).join("filter"), direct)?;
         for (name, value) in [
             ("options/disable_on_free", "1"),
             // That would start each line with a name that the writer has chosen.
@@ -84,6 +92,7 @@ impl WriteTrace {
         ] {
             fs::write(file(name), value)?;
         }
+        fs::write(file(DIRECT_EVENT).join("enable"), "1")?;
         let mut options = File::options();
         options.read(true).custom_flags(libc::O_NONBLOCK);
         Ok(Self {
@@ -114,14 +123,20 @@ impl WriteTrace {
 
 /// Returns `None` for any other line, such as the one that counts lost events.
 fn parse(line: &str) -> Option<(Inode, Touched)> {
-    let mut words = line.split([' ', ',', '[', '/', ')']).skip(1);
-    let mut number = || words.find_map(|word| word.parse::<u64>().ok());
+    let mut words = line.split([' ', ',', ':', '[', '/', ')']).skip(1);
+    let mut number = || {
+        words.find_map(|word| match word.strip_prefix("0x") {
+            Some(digits) => u64::from_str_radix(digits, 16).ok(),
+            None => word.parse().ok(),
+        })
+    };
     let [major, minor, inode, start, length] =
         [number()?, number()?, number()?, number()?, number()?];
     let device = rustix::fs::makedev(major.try_into().ok()?, minor.try_into().ok()?);
     let range = start..start.checked_add(length)?;
     let touched = match line.split_once(": dev ")?.0 {
         "ext4_es_remove_extent" => Touched::Blocks(range),
+        "iomap_iter" => Touched::Unknown,
         _ => Touched::Bytes(range),
     };
     Some(((device, inode), touched))
@@ -142,6 +157,10 @@ mod tests {
             (
                 "ext4_es_remove_extent: dev 254,1 ino 12 es [2/5)",
                 Some(Touched::Blocks(2..7)),
+            ),
+            (
+                "iomap_iter: dev 254:1 ino 0xc pos 0x9000 length 0x1000 flags WRITE|DIRECT (0x11)",
+                Some(Touched::Unknown),
             ),
             ("CPU:0 [LOST 123 EVENTS]", None),
         ] {
