@@ -157,6 +157,7 @@ impl Scheduling for Control {
                 unplaced: found.unplaced,
                 displaced: Vec::from_iter(found.displaced),
                 volumes: Vec::from_iter(found.volumes),
+                promoted: Vec::from_iter(found.promoted),
                 images: Vec::from_iter(images),
                 refusals,
             });

@@ -1,6 +1,6 @@
 //! Predicts what the loss of some nodes does, by running the planner on a copy of the state. Pure.
 //!
-//! The other nodes are assumed to start and stop every task at once.
+//! The other nodes are assumed to start and stop every task at once, and a user to promote the standby copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::orchestrate::{Claim, claim};
-use super::{Ids, Inputs, Liveness, Scope, SessionState, attempt, volumes};
-use crate::state::{Change, Entry, State};
+use super::{Ids, Inputs, Liveness, Scope, SessionState, attempt, standby, volumes};
+use crate::state::{Change, Entry, StandbyChange, State, VolumeOperation};
 
 /// A task that waits longer for its node counts as one without a place.
 const HORIZON: Duration = Duration::from_secs(3600);
@@ -25,8 +25,10 @@ pub struct Prediction {
     pub unplaced: BTreeMap<String, String>,
     /// The tasks on other nodes that would be stopped.
     pub displaced: BTreeSet<String>,
-    /// The volumes of services whose current copy they have.
+    /// The volumes of services whose only current copy they have.
     pub volumes: BTreeSet<String>,
+    /// The volumes whose standby copies would be promoted.
+    pub promoted: BTreeSet<String>,
 }
 
 /// Predicts the loss of the nodes in `lost`, as if the managers kept their quorum.
@@ -36,7 +38,7 @@ pub fn predict_loss(
     now: ClusterTime,
     lost: &BTreeSet<NodeId>,
 ) -> Prediction {
-    let after = settled(state, seen, now, lost);
+    let (after, promoted) = settled(state, seen, now, lost);
     let mut found = Prediction::default();
     for task in state
         .tasks()
@@ -69,9 +71,16 @@ pub fn predict_loss(
             let mut users = local.into_iter().flat_map(|it| it.users_on(*node));
             users.any(|(user, _)| volumes::on_loss(state, user, name).is_some())
         };
-        found
-            .volumes
-            .extend(state.volumes_on(*node).filter(is_needed).cloned());
+        for name in state.volumes_on(*node).filter(is_needed) {
+            let mut copies = state
+                .standbys()
+                .filter(|copy| copy.source == *node && copy.has(name));
+            if copies.any(|copy| promoted.contains(&copy.id)) {
+                found.promoted.insert(name.clone());
+            } else {
+                found.volumes.insert(name.clone());
+            }
+        }
     }
     found
 }
@@ -96,7 +105,14 @@ fn why_unplaced(before: &State, after: &State, task: &Task) -> Option<String> {
     })
 }
 
-fn settled(state: &State, seen: &Liveness, start: ClusterTime, lost: &BTreeSet<NodeId>) -> State {
+/// Returns the state after the loss, and the standby copies that were promoted for it.
+fn settled(
+    state: &State,
+    seen: &Liveness,
+    start: ClusterTime,
+    lost: &BTreeSet<NodeId>,
+) -> (State, BTreeSet<u64>) {
+    let mut promoted = BTreeSet::new();
     let (mut state, mut seen, mut now) = (state.draft(), seen.clone(), start);
     let (mut ids, wall) = (Ids::new(0), WallTime::default());
     for node in lost {
@@ -117,10 +133,29 @@ fn settled(state: &State, seen: &Liveness, start: ClusterTime, lost: &BTreeSet<N
                 drop(state.apply(state.applied().saturating_add(1), &entry))
             }
             Some(at) => now = now.max(at),
-            None => break,
+            None => match promote(&mut state, lost, now) {
+                Some(id) if promoted.insert(id) => {}
+                _ => break,
+            },
         }
     }
-    state
+    (state, promoted)
+}
+
+/// Promotes one standby copy of a lost node's volumes, as the leader or a user would, and returns its ID.
+fn promote(state: &mut State, lost: &BTreeSet<NodeId>, now: ClusterTime) -> Option<u64> {
+    let copies = standby::active(state).filter(|copy| lost.contains(&copy.source));
+    let copy = copies
+        .filter_map(|copy| standby::promotable(state, copy.volumes.first()?).ok())
+        .find(|copy| lost.contains(&copy.source))?;
+
+    let id = copy.id;
+    let installed = VolumeOperation::Standby(id, StandbyChange::Installed { was_found: true });
+    let installed = Entry::new(Vec::new()).with(vec![installed.into()]);
+    for entry in [standby::promotion(state, copy, now), installed] {
+        drop(state.apply(state.applied().saturating_add(1), &entry));
+    }
+    Some(id)
 }
 
 /// What a task's node would report next.

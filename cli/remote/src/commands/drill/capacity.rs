@@ -19,6 +19,7 @@ struct Loss {
     unplaced: BTreeMap<String, String>,
     displaced: Vec<String>,
     volumes: Vec<String>,
+    promoted: Vec<String>,
     images: Vec<String>,
     refusals: Vec<String>,
 }
@@ -35,6 +36,7 @@ pub(super) async fn run(client: &Client, args: CapacityArgs) -> anyhow::Result<E
         unplaced: it.unplaced,
         displaced: it.displaced,
         volumes: it.volumes,
+        promoted: it.promoted,
         images: it.images,
         refusals: it.refusals,
     }));
@@ -73,6 +75,10 @@ fn lines(loss: &Loss) -> Vec<String> {
     for (what, names) in [
         ("displaced", &loss.displaced),
         ("volumes without another copy", &loss.volumes),
+        (
+            "volumes whose standby copies must be promoted",
+            &loss.promoted,
+        ),
         ("images that no other node can get", &loss.images),
     ] {
         lines.extend((!names.is_empty()).then(|| format!("  {what}: {}", names.join(", "))));
