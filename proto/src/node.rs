@@ -180,7 +180,16 @@ pub struct Roots {
 /// The engine label with the memory limit of a node's root cgroup, in bytes.
 pub const MEMORY_LIMIT_LABEL: &str = "skep.memory-limit";
 
+/// The engine label with the public addresses of a node's interfaces, separated by commas.
+pub const ADDRESSES_LABEL: &str = "skep.addresses";
+
 impl NodeDescription {
+    /// Returns the public addresses that the node's interfaces have.
+    pub fn interface_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let list = self.labels.get(ADDRESSES_LABEL).map_or("", String::as_str);
+        list.split(',').filter_map(|item| item.parse().ok())
+    }
+
     /// Returns the bytes of memory that the node can use. `resources` has those of its host, which limit the reservations.
     pub fn usable_memory(&self) -> u64 {
         let limit = self

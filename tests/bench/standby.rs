@@ -20,10 +20,10 @@ const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
 /// pgbench makes about 15 MB for each step of its scale.
 const SCALE_PER_GB: u32 = 67;
 const PAGE: usize = 4096;
-/// The interval that the manual uses.
-const INTERVAL: Duration = Duration::from_secs(30);
+/// How long the load runs without refreshes, before and after the time with them.
+const BASELINE: Duration = Duration::from_mins(1);
 /// A first refresh of 10 GB takes minutes.
-const TIMEOUT: Duration = Duration::from_mins(20);
+const TIMEOUT: Duration = Duration::from_mins(40);
 
 const SERVER: &str = "export PGDATA=/rows/db
 test -d $PGDATA || { initdb --auth=trust --no-locale --no-sync; echo 'host all all all trust' >>$PGDATA/pg_hba.conf; }
@@ -184,7 +184,7 @@ impl Bench {
 
     fn rate_alone(&self) -> anyhow::Result<f64> {
         let since = Timestamp::now();
-        pause(INTERVAL);
+        pause(BASELINE);
         self.rate_since(since)
     }
 
@@ -206,22 +206,23 @@ impl Bench {
         }
     }
 
-    /// Compares two whole intervals with the time before and after them.
+    /// Compares whole intervals of `--standby on` with the time before and after them.
     fn cost(&mut self) -> anyhow::Result<Line> {
         self.refresh()?;
         self.refresh()?;
         let before = self.rate_alone()?;
 
-        self.skep(&format!(
-            "service update -d --standby {}s db",
-            INTERVAL.as_secs()
-        ))?;
+        self.skep("service update -d --standby on db")?;
         self.until_refreshed()?;
         let since = Timestamp::now();
-        self.until_refreshed()?;
-        self.until_refreshed()?;
+        let elapsed = || Timestamp::now().duration_since(since).unsigned_abs();
+        let mut cycles = 0;
+        while elapsed() < 2 * BASELINE {
+            self.until_refreshed()?;
+            cycles += 1;
+        }
+        let cycle = elapsed() / cycles;
         let with_copy = self.rate_since(since)?;
-        let cycle = Timestamp::now().duration_since(since).unsigned_abs() / 2;
         let gap = self.gap_since(since)?;
 
         self.refresh()?;

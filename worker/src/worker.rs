@@ -187,6 +187,7 @@ impl Worker {
             worn: config.worn,
             peers,
             labels: config.labels,
+            public_addresses: Default::default(),
             generic: config.generic,
             address: addressing.subscribe(),
             managers,

@@ -12,7 +12,8 @@ use crate::state::{Answer, Change};
 impl Control {
     /// Names the ports of a stored service that a firewall blocks.
     pub(super) fn blocked_ports(&self, spec: &ServiceSpec) -> Vec<String> {
-        firewall::warnings(&self.store.stale(), &self.live.firewalls(), spec)
+        let resolved = self.live.proxies().dns_report().resolved;
+        firewall::warnings(&self.store.stale(), &self.live.firewalls(), &resolved, spec)
     }
 
     /// It may be repeated, so it leaves the ID of its request to the other settings.

@@ -11,6 +11,7 @@ use std::time::Duration;
 use skep_proto::backoff::Backoff;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::image::Digest;
+use skep_proto::option::StandbyOptions;
 use skep_proto::route::Issuer;
 use skep_proto::service::TaskMove;
 use skep_proto::time::{ClusterTime, WallTime};
@@ -74,8 +75,8 @@ pub enum Call {
         /// The version of the settings.
         settings: u64,
     },
-    /// Looks up the addresses of the routed names.
-    ResolveHosts,
+    /// Looks up the addresses of the routed names, at this interval.
+    ResolveHosts(Duration),
     /// Measures the CPU use of the tasks of autoscaled services.
     SampleCpu,
     /// Finds the moves that spread all services evenly.
@@ -115,7 +116,7 @@ pub enum CallId {
     CleanChallenges,
     SyncRecords(u64),
     MoveAddress(u64, u64),
-    ResolveHosts,
+    ResolveHosts(Duration),
     SampleCpu,
     PlanRebalance,
     FindImageVolumes(ServiceId),
@@ -201,7 +202,7 @@ pub enum MoveStep {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum StandbyStep {
     /// Makes the copy equal to a new capture, at this interval.
-    Refresh(Duration),
+    Refresh(StandbyOptions),
     /// Turns a promoted copy into volumes.
     Install,
     /// Removes the copy if the source still has its data, and otherwise keeps it as outdated volumes.
@@ -341,7 +342,7 @@ impl Call {
                 settings,
                 ..
             } => CallId::MoveAddress(*generation, *settings),
-            Self::ResolveHosts => CallId::ResolveHosts,
+            Self::ResolveHosts(interval) => CallId::ResolveHosts(*interval),
             Self::SampleCpu => CallId::SampleCpu,
             Self::PlanRebalance => CallId::PlanRebalance,
             Self::FindImageVolumes(service) => CallId::FindImageVolumes(*service),
@@ -410,18 +411,18 @@ impl Call {
                 _ => Some(Duration::ZERO),
             },
             Self::Volumes(..) => Some(Duration::ZERO),
-            Self::Standby(_, StandbyStep::Refresh(interval)) => Some(match output {
-                Output::Standby(StandbyOutput::Refreshed(_, freeze)) => {
-                    freeze.saturating_mul(PAUSES_PER_FREEZE).max(*interval)
+            Self::Standby(_, StandbyStep::Refresh(options)) => Some(match output {
+                Output::Standby(StandbyOutput::Refreshed(capture, freeze)) => {
+                    let interval = options.interval_after(capture.duration);
+                    freeze.saturating_mul(PAUSES_PER_FREEZE).max(interval)
                 }
-                _ => CLEAN_UP_INTERVAL.max(*interval),
+                _ => CLEAN_UP_INTERVAL.max(options.interval),
             }),
             Self::Standby(..) => Some(CLEAN_UP_INTERVAL),
             Self::Notify(..) | Self::Backup { .. } | Self::DeleteCopies(..) => None,
-            Self::Ping(_, interval) => Some(*interval),
+            Self::Ping(_, interval) | Self::ResolveHosts(interval) => Some(*interval),
             Self::CheckRenewals | Self::CleanChallenges => Some(SECOND),
             Self::SyncRecords(..) | Self::MoveAddress { .. } => Some(COMPARE_INTERVAL),
-            Self::ResolveHosts => Some(SECOND * 10),
             Self::SampleCpu => Some(SAMPLE_PAUSE),
             Self::Move(..) | Self::BuildProxyTable | Self::SyncProxy(_) => Some(SECOND / 10),
         }
@@ -454,7 +455,7 @@ impl fmt::Display for Call {
             Self::CleanChallenges => f.write_str("clean up after DNS challenges"),
             Self::SyncRecords(..) => f.write_str("update the DNS records"),
             Self::MoveAddress { .. } => f.write_str("move the floating address"),
-            Self::ResolveHosts => f.write_str("resolve the routed names"),
+            Self::ResolveHosts(_) => f.write_str("resolve the routed names"),
             Self::SampleCpu => f.write_str("measure the CPU use of tasks"),
             Self::PlanRebalance => f.write_str("rebalance"),
             Self::FindImageVolumes(service) => write!(f, "list the volumes of service {service}"),

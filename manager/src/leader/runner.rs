@@ -273,7 +273,7 @@ impl Callers {
             Call::MoveAddress {
                 holder, generation, ..
             } => Box::pin(self.routes.move_address(*holder, *generation)).await,
-            Call::ResolveHosts => Box::pin(self.routes.resolve_hosts()).await,
+            Call::ResolveHosts(_) => Box::pin(self.routes.resolve_hosts()).await,
             Call::Notify(webhook, number) => Box::pin(self.webhooks.notify(webhook, *number)).await,
             Call::Ping(webhook, _) => Box::pin(self.webhooks.ping(webhook)).await,
             Call::Backup { call, is_retry } => {

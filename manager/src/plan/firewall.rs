@@ -9,7 +9,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 use skep_proto::spec::{PortSpec, Protocol, PublishMode, ServiceSpec};
 
-use super::routes::dns::{ADDRESS_LABEL, public_addresses};
+use super::routes::dns::{ADDRESS_LABEL, Resolved, public_addresses};
 use super::routes::{runs_proxy, served};
 use crate::state::{ServicePort, State};
 
@@ -53,15 +53,18 @@ struct Gate<'a> {
     state: &'a State,
     node: &'a Node,
     firewall: &'a Firewall,
+    resolved: &'a Resolved,
 }
 
 impl Gate<'_> {
-    /// Whether the visitors of a node with both IP versions are meant to use IPv6 too. Unless its public addresses say so,
-    /// they are not if the firewall admits no IPv6 client at all.
+    /// Whether the visitors of a node with both IP versions are meant to use IPv6 too. Unless its public addresses or
+    /// the record of a routed name say so, they are not if the firewall admits no IPv6 client at all.
     fn expects_ipv6(&self) -> bool {
         let floating = &self.state.route_settings().dns.floating;
         let mut addresses = public_addresses(self.node);
         addresses.extend(floating);
+        let own = self.node.description.interface_addresses();
+        addresses.extend(own.filter(|address| self.resolved.contains_key(address)));
         let is_labelled = self.node.spec.labels.contains_key(ADDRESS_LABEL);
         addresses.iter().any(IpAddr::is_ipv6)
             || !is_labelled && self.firewall.ipv6.tcp.blocked != PortSet::all()
@@ -136,11 +139,17 @@ pub(crate) struct Conflicts {
     pub(crate) unfiltered: Ports,
 }
 
-pub(crate) fn conflicts(state: &State, node: &Node, firewall: &Firewall) -> Conflicts {
+pub(crate) fn conflicts(
+    state: &State,
+    node: &Node,
+    firewall: &Firewall,
+    resolved: &Resolved,
+) -> Conflicts {
     let gate = Gate {
         state,
         node,
         firewall,
+        resolved,
     };
     let mut found = Conflicts {
         blocked: gate.blocked_routes(&|_| true),
@@ -168,7 +177,12 @@ pub(crate) fn conflicts(state: &State, node: &Node, firewall: &Firewall) -> Conf
 }
 
 /// Returns a warning for each command that opens ports of a service that has just been stored.
-pub(crate) fn warnings(state: &State, firewalls: &Firewalls, spec: &ServiceSpec) -> Vec<String> {
+pub(crate) fn warnings(
+    state: &State,
+    firewalls: &Firewalls,
+    resolved: &Resolved,
+    spec: &ServiceSpec,
+) -> Vec<String> {
     let service = state.service_named(&spec.name).map(|service| service.id);
     let is_filtered = |&(protocol, published): &(Protocol, u16)| {
         service.is_none_or(|service| {
@@ -193,6 +207,7 @@ pub(crate) fn warnings(state: &State, firewalls: &Firewalls, spec: &ServiceSpec)
             state,
             node,
             firewall,
+            resolved,
         };
         let mut blocked = gate.blocked_routes(&|owner| owner.name == spec.name);
         for (port, address) in &published {

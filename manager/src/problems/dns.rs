@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::kind;
 use super::report::{Report, Subject, listed};
-use crate::plan::routes::dns::{lack_of_addresses, public_addresses};
+use crate::plan::routes::dns::{known_addresses, lack_of_addresses};
 
 pub(super) fn examine(report: &mut Report<'_>) {
     if report.state.route_settings().dns.is_paused {
@@ -43,13 +43,12 @@ fn down_nodes(report: &mut Report<'_>) {
     let state = report.state;
     let resolved = &report.facts.dns.resolved;
     for node in state.down_nodes().take_while(|_| !resolved.is_empty()) {
-        let mut addresses = public_addresses(node);
-        addresses.push(node.address);
+        let mut addresses = known_addresses(node);
         // Several nodes may be behind one address.
         addresses.retain(|address| {
             let mut others = state.nodes().filter(|other| !state.is_down(other.id));
             resolved.contains_key(address)
-                && !others.any(|other| public_addresses(other).contains(address))
+                && !others.any(|other| known_addresses(other).contains(address))
         });
         let names = addresses.iter().flat_map(|address| &resolved[address]);
         let names = Vec::from_iter(BTreeSet::from_iter(names.cloned()));

@@ -10,7 +10,7 @@ pub(super) fn examine(report: &mut Report<'_>, node: &Node) {
     let Some(firewall) = report.facts.firewalls.get(&node.id) else {
         return;
     };
-    let found = conflicts(report.state, node, firewall);
+    let found = conflicts(report.state, node, firewall, &report.facts.dns.resolved);
     let name = &node.description.hostname;
 
     if !found.blocked.is_empty() {

@@ -125,7 +125,8 @@ fn staleness(report: &mut Report<'_>, set: &VolumeSet, options: StandbyOptions) 
     };
 
     // A copy that is too old for a failover is stale, however long the grace.
-    let limit = options.interval.saturating_mul(2).saturating_add(GRACE);
+    let interval = options.interval_after(capture.duration);
+    let limit = interval.saturating_mul(2).saturating_add(GRACE);
     let limit = options.failover.map_or(limit, |max_age| max_age.min(limit));
     report.has_come(capture.at.after(limit)).then(|| {
         let age = in_seconds(capture.age(report.facts.now, report.facts.wall));

@@ -11,9 +11,10 @@ use skep_proto::time::{ClusterTime, WallTime};
 
 use super::certificates::{self, Order};
 use super::dns::challenges;
-use super::{Settings, runs_proxy, served, visitors};
+use super::{Settings, served, visitors};
 use crate::decision::{Call, CallId, Decisions, Observations, Output};
 use crate::plan::routes::dependencies;
+use crate::plan::routes::dns::lookup_interval;
 use crate::state::routes::bindings::DnsNames;
 use crate::state::routes::{CertificateRecords, RouteSources};
 use crate::state::{Change, Entry, RouteOperation, State};
@@ -153,8 +154,10 @@ impl Memory {
     ) {
         self.visitors
             .decide(state, observed, &self.hosts, may_scan, decisions);
-        if !self.hosts.is_empty() && state.down_nodes().any(|node| runs_proxy(state, node)) {
-            decisions.run(Call::ResolveHosts);
+        if !self.hosts.is_empty()
+            && let Some(interval) = lookup_interval(state)
+        {
+            decisions.run(Call::ResolveHosts(interval));
         }
         if challenges::any_stored(state) && !state.route_settings().dns.is_paused {
             let resumed_at = observed.liveness.leading_since.after(RESUME_TIME);

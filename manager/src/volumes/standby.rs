@@ -84,7 +84,7 @@ fn next_step(state: &State, standby: &Standby) -> Option<StandbyStep> {
                 && !(is_changing || nodes.iter().any(is_unreported))
                 && !standby::has_lost_source(state, standby);
             let (_, options) = standby::owner(state, standby).filter(|_| is_ready)?;
-            Some(StandbyStep::Refresh(options.interval))
+            Some(StandbyStep::Refresh(options))
         }
         StandbyPhase::Promoting => responds(standby.node).then_some(StandbyStep::Install),
         StandbyPhase::Ending => {

@@ -10,6 +10,13 @@ use crate::unit;
 /// Each refresh freezes the service's containers, and writes a log entry.
 const MIN_DURATION: Duration = Duration::from_secs(1);
 
+/// The values that leave the interval to skep.
+const ON: [&str; 2] = ["on", "true"];
+/// The interval of `on` while refreshes are short.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(30);
+/// With `on`, the pause after a refresh is this many times its duration, so refreshes take a tenth of the time.
+const PAUSES_PER_REFRESH: u32 = 9;
+
 /// The option that asks for a standby copy.
 pub const STANDBY: ServiceOption = ServiceOption {
     label: "skep.standby",
@@ -18,13 +25,14 @@ pub const STANDBY: ServiceOption = ServiceOption {
     value_name: "INTERVAL",
     values: &[],
     validate: |text| {
-        let error = || format!("expected a duration of at least 1s, such as 30s, not {text:?}");
-        duration(text).map(drop).ok_or_else(error)
+        let error = || format!("expected on or a duration of at least 1s, not {text:?}");
+        let is_valid = ON.contains(&text) || duration(text).is_some();
+        is_valid.then_some(()).ok_or_else(error)
     },
     is_list: false,
     heading: "Placement",
     group: Group::Standby,
-    help: "Keep a copy of its volumes on a second node, and refresh it at this interval, such as 30s",
+    help: "Keep a copy of its volumes on a second node, and refresh it at this interval. With on, that is 30s, or longer if refreshes would take more than a tenth of the time",
 };
 
 /// The option that lets the leader promote the standby copy.
@@ -33,6 +41,10 @@ pub const STANDBY_FAILOVER: ServiceOption = ServiceOption {
     flag: "standby-failover",
     key: "standby_failover",
     value_name: "MAX_AGE",
+    validate: |text| {
+        let error = || format!("expected a duration of at least 1s, such as 30s, not {text:?}");
+        duration(text).map(drop).ok_or_else(error)
+    },
     help: "Promote the standby copy when its node is lost, unless the copy was older than this by then; needs --on-partition stop",
     ..STANDBY
 };
@@ -43,20 +55,40 @@ fn duration(text: &str) -> Option<Duration> {
 }
 
 /// How a service's standby copy is kept.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct StandbyOptions {
     /// From the end of one refresh to the start of the next.
     pub interval: Duration,
+    /// Whether long refreshes lengthen the interval.
+    pub is_adaptive: bool,
     /// The greatest age, at the loss of its source, of a copy that is promoted without a user.
     pub failover: Option<Duration>,
 }
 
 impl StandbyOptions {
     pub(super) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
+        let text = STANDBY.value(labels)?;
+        let is_adaptive = ON.contains(&text);
         Some(Self {
-            interval: duration(STANDBY.value(labels)?)?,
+            interval: if is_adaptive {
+                DEFAULT_INTERVAL
+            } else {
+                duration(text)?
+            },
+            is_adaptive,
             failover: STANDBY_FAILOVER.value(labels).and_then(duration),
         })
+    }
+
+    /// Returns the interval after a refresh that took this long.
+    pub fn interval_after(self, refresh: Duration) -> Duration {
+        if !self.is_adaptive {
+            return self.interval;
+        }
+        // A copy that is older than a failover allows is of no use to it.
+        let limit = self.failover.map_or(Duration::MAX, |max_age| max_age / 2);
+        let wanted = refresh.saturating_mul(PAUSES_PER_REFRESH);
+        wanted.max(self.interval).min(limit)
     }
 }
 

@@ -117,6 +117,36 @@ fn a_port_that_only_the_ipv6_rules_close_is_named_with_the_command_that_opens_it
 
     let warned = create("shop", 8081);
     assert!(warned.contains("8081/tcp (IPv6) of shop"), "{warned}");
+
+    cluster.until("the node reports its address", || {
+        let label = &cluster.list(ON, &["node", "ls"])[0]["engine_labels"]["skep.addresses"];
+        label.as_str() == Some(&address.ip().to_string())
+    });
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn the_rules_of_legacy_iptables_are_named_with_the_commands_that_open_them() {
+    let cluster = Cluster::up(SKEP, 1, 0);
+    let line = "service create --name web --update-monitor 100ms --publish 8080:80 skep/hello";
+    cluster.skep_ok(ON, line);
+    let status = || cluster.skep_output(ON, "status").out;
+
+    let rule = "iptables-legacy -w -A INPUT -p tcp --dport 8080 -j REJECT";
+    cluster.shell(ON, rule);
+    let open = "iptables-legacy -I INPUT -p tcp --dport 8080 -j ACCEPT";
+    cluster.until("the port is a problem", || status().contains(open));
+    cluster.shell(ON, open);
+    cluster.until("the problem is gone", || !status().contains(open));
+
+    let is_blocked = || status().contains("drops forwarded packets");
+    cluster.shell(ON, "iptables-legacy -w -P FORWARD DROP");
+    cluster.until("forwarding is a problem", is_blocked);
+    let open = "iptables-legacy -I FORWARD -i skep+ -j ACCEPT && iptables-legacy -I FORWARD -o skep+ -j ACCEPT";
+    let check = cluster.skep_output(ON, "check").out;
+    assert!(check.contains(open), "{check}");
+    cluster.shell(ON, open);
+    cluster.until("forwarding works", || !is_blocked());
 }
 
 /// Installs and enables Debian's ufw in the node's own mount namespace.

@@ -3,6 +3,7 @@
 mod ipv6_only;
 mod providers;
 mod records;
+mod standby;
 mod tutorial;
 
 use std::collections::BTreeSet;

@@ -33,7 +33,7 @@ impl World {
                 Call::BuildProxyTable
                 | Call::CheckRenewals
                 | Call::CleanChallenges
-                | Call::ResolveHosts => None,
+                | Call::ResolveHosts(_) => None,
                 Call::SyncRecords(_, target) => self.sync_records(number, target),
                 Call::MoveAddress { holder, .. } => self.move_address(number, *holder),
                 Call::FindImageVolumes(_) => Some(Ok(Output::ImageVolumes(false))),

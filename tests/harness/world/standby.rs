@@ -368,6 +368,7 @@ impl World {
                     at,
                     wall,
                     origin: 0,
+                    duration: Duration::ZERO,
                 };
                 StandbyOutput::Refreshed(capture, Duration::ZERO)
             }

@@ -128,6 +128,7 @@ pub(crate) struct Session<E, K> {
     pub(crate) worn: CurrentRoots,
     pub(crate) peers: Peers,
     pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) public_addresses: parking_lot::Mutex<address::PublicAddresses>,
     pub(crate) generic: BTreeMap<String, u64>,
     pub(crate) address: watch::Receiver<address::OwnAddress>,
     pub(crate) managers: Vec<SocketAddr>,
@@ -148,6 +149,11 @@ async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
 }
 
 impl<E: TaskRuntime, K: Kernel> Session<E, K> {
+    fn engine_labels(&self) -> BTreeMap<String, String> {
+        let labels = self.outbox.labels(&self.labels);
+        self.public_addresses.lock().add_to(labels)
+    }
+
     /// Runs sessions until the daemon stops.
     pub(crate) async fn run(mut self) {
         let mut backoff = BACKOFF;
@@ -203,7 +209,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
             }
         };
         // Read first: a name that changes while the session opens must count as changed.
-        let (hostname, labels) = (resources::hostname(), self.outbox.labels(&self.labels));
+        let (hostname, labels) = (resources::hostname(), self.engine_labels());
         let unreached = leader.filter(|leader| *leader != manager);
         let opened = self.open(channel.clone(), own, &labels, unreached).await;
         let Opened {
@@ -383,7 +389,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
                     ticker.reset_at(skep_proto::tick::next(heartbeat));
                     send_beat(sender, &outbox)?;
                     sent_roots = send_roots(sender, (self.worn)(), sent_roots)?;
-                    outgoing::send_labels(sender, outbox.labels(&self.labels), &mut sent_labels)?;
+                    outgoing::send_labels(sender, self.engine_labels(), &mut sent_labels)?;
                     outgoing::send_encryption(sender, self.agent.encryption_report(), &mut sent_encryption)?;
                     outgoing::send_silent_tasks(sender, self.agent.silent_tasks(), &mut sent_silent_tasks)?;
                     outgoing::send_probes(sender, &self.agent.tools.netd, &outbox, &mut sent_probes)?;

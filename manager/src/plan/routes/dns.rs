@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skep_proto::encryption::is_public;
 use skep_proto::node::Node;
@@ -23,9 +24,12 @@ pub(crate) struct DnsReport {
     pub hook: Option<CallResult>,
     /// Why the TXT record of a challenge is still there.
     pub cleanup_error: Option<String>,
-    /// The routed names by the addresses that they resolve to. They are looked up only while a node is down.
-    pub resolved: Arc<BTreeMap<IpAddr, Vec<String>>>,
+    /// The routed names by the addresses that they resolve to. They are looked up only while [`lookup_interval`] asks for it.
+    pub resolved: Arc<Resolved>,
 }
+
+/// Names by their addresses.
+pub(crate) type Resolved = BTreeMap<IpAddr, Vec<String>>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct CallResult {
@@ -50,6 +54,29 @@ pub(crate) fn public_addresses(node: &Node) -> Vec<IpAddr> {
             items.filter_map(|item| item.parse().ok()).collect()
         }
         None => Vec::from_iter(is_public(node.address).then_some(node.address)),
+    }
+}
+
+/// Returns the addresses by which a record of the user may name a node.
+pub(crate) fn known_addresses(node: &Node) -> BTreeSet<IpAddr> {
+    let own = node.description.interface_addresses().chain([node.address]);
+    own.chain(public_addresses(node)).collect()
+}
+
+/// Returns how often the routed names are looked up, if a problem may depend on their addresses: a node is down, or only
+/// they can show that a node has IPv6 visitors.
+pub(crate) fn lookup_interval(state: &State) -> Option<Duration> {
+    let has_ipv6 = |node: &Node| {
+        node.description
+            .interface_addresses()
+            .any(|own| own.is_ipv6())
+    };
+    let runs_proxy = |node: &Node| super::runs_proxy(state, node);
+    if state.down_nodes().any(|node| runs_proxy(node)) {
+        Some(Duration::from_secs(10))
+    } else {
+        let is_needed = state.nodes().any(|node| has_ipv6(node) && runs_proxy(node));
+        is_needed.then_some(Duration::from_mins(1))
     }
 }
 

@@ -97,6 +97,7 @@ fn an_upgrade_leaves_only_its_own_ports_open_until_a_user_closes_them() {
         firewall::warnings(
             &world.state,
             &world.facts.firewalls,
+            &world.facts.dns.resolved,
             &world.service(name).spec,
         )
     };
@@ -112,6 +113,33 @@ fn an_upgrade_leaves_only_its_own_ports_open_until_a_user_closes_them() {
     world.tick();
     assert_eq!(world.names(), ["port-blocked"]);
     assert_eq!(warnings(&world, "old").len(), 1);
+}
+
+#[test]
+fn a_record_of_the_user_shows_that_a_node_has_ipv6_visitors() {
+    for label in [None, Some("203.0.113.1")] {
+        for (record, is_blocked) in [("2001:db8::1", true), ("2001:db8::99", false)] {
+            let mut world = World::new();
+            publish(&mut world, "web", 8080);
+            let mut node = Node::clone(world.state.node(NodeId::new(1)).unwrap());
+            let labels = label.map(|label| (ADDRESS_LABEL.to_owned(), label.to_owned()));
+            node.spec.labels.extend(labels);
+            let own = "203.0.113.1,2001:db8::1".to_owned();
+            let key = skep_proto::node::ADDRESSES_LABEL.to_owned();
+            node.description.labels.insert(key, own);
+            world.change(Change::PutNode(Arc::new(node)));
+            let firewall = Firewall {
+                ipv6: blocking(FirewallProgram::LegacyIp6tables, PortSet::all()),
+                ..Firewall::default()
+            };
+            world.facts.firewalls = [(NodeId::new(1), Arc::new(firewall))].into();
+            let resolved = [(record.parse().unwrap(), vec!["shop.example.com".into()])];
+            world.facts.dns.resolved = Arc::new(resolved.into());
+            world.tick();
+
+            assert_eq!(world.names() == ["port-blocked"], is_blocked, "{record}");
+        }
+    }
 }
 
 #[test]
@@ -143,7 +171,12 @@ fn a_port_that_is_closed_to_ipv6_is_blocked_where_visitors_are_meant_to_use_that
 
         let case = format!("{closed:?} {label:?} {is_private} {is_ipv6_only}");
         let spec = &world.service("web").spec;
-        let warnings = firewall::warnings(&world.state, &world.facts.firewalls, spec);
+        let warnings = firewall::warnings(
+            &world.state,
+            &world.facts.firewalls,
+            &world.facts.dns.resolved,
+            spec,
+        );
         let warning = "the firewall of node-1 blocks 8080/tcp (IPv6) of web; to open that, run there: \
                        ip6tables -I INPUT -p tcp --dport 8080 -j ACCEPT";
         assert_eq!(

@@ -1,5 +1,7 @@
 //! The stored form of standby copies, and of the operations on them.
 
+use std::time::Duration;
+
 use skep_proto::ids::NodeId;
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::{self, WireError, WireId, id};
@@ -15,6 +17,7 @@ fn write_capture(capture: StandbyCapture) -> stored::StandbyCapture {
         at_ms: capture.at.millis(),
         wall_ms: capture.wall.unix_millis(),
         origin: capture.origin,
+        duration_ms: u64::try_from(capture.duration.as_millis()).unwrap_or(u64::MAX),
     }
 }
 
@@ -23,6 +26,7 @@ fn read_capture(from: stored::StandbyCapture) -> StandbyCapture {
         at: ClusterTime::from_millis(from.at_ms),
         wall: WallTime::from_unix_millis(from.wall_ms),
         origin: from.origin,
+        duration: Duration::from_millis(from.duration_ms),
     }
 }
 

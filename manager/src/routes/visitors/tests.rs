@@ -402,8 +402,17 @@ fn the_records_of_a_removed_route_follow_the_cluster_for_an_hour() {
 fn a_name_at_a_down_node_is_a_problem_without_any_setting() {
     let mut site = Site::new(&[]);
     site.turn(2, NodeState::Down, 1);
-    assert!(site.world.calls.contains_key(&CallId::ResolveHosts));
-    for (address, is_problem) in [("192.0.2.1", false), ("192.0.2.2", true)] {
+    let lookup = CallId::ResolveHosts(Duration::from_secs(10));
+    assert!(site.world.calls.contains_key(&lookup));
+    site.world.edit_node(2, |node| {
+        let label = skep_proto::node::ADDRESSES_LABEL.to_owned();
+        node.description.labels.insert(label, "2001:db8::2".into());
+    });
+    for (address, is_problem) in [
+        ("192.0.2.1", false),
+        ("192.0.2.2", true),
+        ("2001:db8::2", true),
+    ] {
         let resolved = [(address.parse().unwrap(), vec!["shop.example.com".into()])];
         site.world.facts.dns.resolved = Arc::new(resolved.into());
         site.run(1);

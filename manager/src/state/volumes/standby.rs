@@ -50,6 +50,8 @@ pub struct StandbyCapture {
     pub wall: WallTime,
     /// Identifies the directories on the source. Other ones must not overwrite the copy.
     pub origin: u64,
+    /// How long the refresh took. It is zero for the first, which sends everything.
+    pub duration: Duration,
 }
 
 /// A failed call for a standby copy.

@@ -70,6 +70,7 @@ impl StandbyCalls {
         // A refresh may take hours, and the state would keep alive all that changes meanwhile.
         drop(state);
 
+        let started = self.store.now();
         let id = rand::random();
         let refresh = |receiver| wire::StandbyRefresh {
             copy: Some(write_standby(standby, receiver)),
@@ -98,6 +99,7 @@ impl StandbyCalls {
             at,
             wall,
             origin: sent.origin,
+            duration: origin.map_or(Duration::ZERO, |_| self.store.now().since(started)),
         };
         let pause = Duration::from_millis(sent.pause_ms);
         Ok(StandbyOutput::Refreshed(capture, pause))

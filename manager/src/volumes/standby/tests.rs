@@ -59,12 +59,18 @@ fn serve(world: &mut World, respond: impl Fn(&World, &Call) -> Option<Result<Out
 
 /// Lets all refreshes succeed for some seconds.
 pub(crate) fn refresh(world: &mut World, seconds: u64) {
+    refresh_taking(world, seconds, Duration::ZERO);
+}
+
+/// The same with refreshes that claim to have taken some time.
+fn refresh_taking(world: &mut World, seconds: u64, duration: Duration) {
     for _ in 0..seconds {
         serve(world, |world, call| {
             let capture = StandbyCapture {
                 at: world.facts.now,
                 wall: world.facts.wall,
                 origin: 1,
+                duration,
             };
             let output = Output::Standby(StandbyOutput::Refreshed(capture, Duration::ZERO));
             matches!(call, Call::Standby(_, StandbyStep::Refresh(_))).then_some(Ok(output))
@@ -338,4 +344,40 @@ fn a_copy_leaves_a_drained_node() {
     world.edit_node(2, |node| node.spec.availability = Availability::Drain);
     refresh(&mut world, 8);
     assert_eq!(copies(&world), [(3, true)]);
+}
+
+#[test]
+fn a_predicted_loss_promotes_a_copy_that_outlasts_it() {
+    let world = world_with(|_| {});
+    let predict = |nodes: &[u128]| {
+        let lost = nodes.iter().copied().map(NodeId::new).collect();
+        crate::plan::predict_loss(&world.state, &world.liveness, world.facts.now, &lost)
+    };
+
+    let source = predict(&[1]);
+    assert_eq!(Vec::from_iter(&source.promoted), ["rows"]);
+    assert!(source.volumes.is_empty() && source.unplaced.is_empty());
+
+    let both = predict(&[1, 2]);
+    assert_eq!(Vec::from_iter(&both.volumes), ["rows"]);
+    assert!(both.promoted.is_empty() && both.unplaced.contains_key("db.1"));
+}
+
+#[test]
+fn only_the_default_interval_grows_after_a_long_refresh() {
+    for (value, expected) in [("30s", 30), ("on", 540)] {
+        let mut world = world_with(|spec| {
+            spec.labels.insert(STANDBY.label.into(), value.into());
+        });
+        let captured = |world: &World| standby::active(&world.state).next().unwrap().capture;
+        let mut times = Vec::new();
+        while times.len() < 3 {
+            refresh_taking(&mut world, 1, Duration::from_mins(1));
+            times.push(captured(&world).unwrap().at);
+            times.dedup();
+            assert!(!world.names().contains(&"standby-stale"), "{value}");
+        }
+        let interval = times[2].since(times[1]).as_secs();
+        assert!(interval.abs_diff(expected) < 3, "{value}: {interval}");
+    }
 }

@@ -1,11 +1,49 @@
-//! Detects that this node no longer has the address that it joined with.
+//! The addresses of this node: its public ones, and whether it still has the one that it joined with.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
 
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use skep_proto::channel::has_address;
+use skep_proto::encryption::is_public;
+use skep_proto::node::ADDRESSES_LABEL;
 
 use crate::agent::db::Db;
+
+/// A listing of the addresses includes all interfaces, of which each task has one.
+const LISTING_INTERVAL: Duration = Duration::from_secs(10);
+/// Limits the size of the node's description.
+const MAX_REPORTED: usize = 32;
+
+/// The public addresses of this machine, as last listed.
+#[derive(Default)]
+pub(crate) struct PublicAddresses {
+    list: String,
+    listed_at: Option<Instant>,
+}
+
+impl PublicAddresses {
+    /// Returns the engine labels with the one that lists them.
+    pub(super) fn add_to(
+        &mut self,
+        mut labels: BTreeMap<String, String>,
+    ) -> BTreeMap<String, String> {
+        let is_due = |time: Instant| time.elapsed() >= LISTING_INTERVAL;
+        if self.listed_at.is_none_or(is_due)
+            && let Ok(all) = skep_machine::address::candidates()
+        {
+            let all = BTreeSet::from_iter(all.iter().map(|candidate| candidate.address));
+            let public = all.iter().filter(|address| is_public(**address));
+            self.list = Vec::from_iter(public.take(MAX_REPORTED).map(IpAddr::to_string)).join(",");
+            self.listed_at = Some(Instant::now());
+        }
+        if !self.list.is_empty() {
+            labels.insert(ADDRESSES_LABEL.to_owned(), self.list.clone());
+        }
+        labels
+    }
+}
 
 /// A hardware address.
 pub type Mac = [u8; 6];
