@@ -239,6 +239,13 @@ impl Backups {
                 };
                 let pause = staging.capture(&backups, &capture)?;
                 capture::describe(&directories, &mut entry)?;
+                for name in names {
+                    if !entry.origins.contains_key(&name)
+                        && let Some(identity) = origin::identity(&backups.path_of(&name)?)
+                    {
+                        entry.origins.insert(name, identity);
+                    }
+                }
                 Ok((entry, directories, pause, staging))
             })
             .await

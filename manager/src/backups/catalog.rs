@@ -24,7 +24,8 @@ pub(crate) struct Snapshot {
     pub(crate) time: WallTime,
     /// The names of volumes and the paths of bind mounts, each with its size in bytes.
     pub(crate) sources: BTreeMap<String, u64>,
-    /// By source: when its data was first backed up, in milliseconds since 1970.
+    /// By source: when its data was first backed up, in milliseconds since 1970. Where the data cannot carry that time,
+    /// a number above all times that identifies its directory.
     pub(crate) origins: BTreeMap<String, u64>,
     /// It holds the output of a dump command.
     pub(crate) is_dump: bool,
@@ -53,7 +54,8 @@ struct Lineage<'a> {
     service: &'a str,
     slot: &'a str,
     source: &'a str,
-    origin: u64,
+    /// `None` if the node could not tell.
+    origin: Option<u64>,
 }
 
 impl Snapshot {
@@ -82,11 +84,11 @@ impl Snapshot {
 
     fn lineages(&self) -> impl Iterator<Item = Lineage<'_>> {
         self.series().flat_map(move |slot| {
-            self.origins.iter().map(move |(source, origin)| Lineage {
+            self.sources.keys().map(move |source| Lineage {
                 service: &self.service,
                 slot,
                 source,
-                origin: *origin,
+                origin: self.origins.get(source).copied(),
             })
         })
     }
@@ -293,13 +295,21 @@ fn check_no_loss(state: &State, snapshots: &[Snapshot], newest: &Snapshot) -> Re
     let good = snapshots
         .iter()
         .filter(|snapshot| snapshot.service == newest.service && !snapshot.is_incomplete(state));
-    let ended = last_of_lineages(good)
+    // An origin that is no time says nothing about the first backup, so the oldest that is left stands for it.
+    let began = |source: &str, origin: u64| {
+        let same = good
+            .clone()
+            .filter(|snapshot| snapshot.origins.get(source) == Some(&origin));
+        same.map(|snapshot| snapshot.time.unix_millis())
+            .fold(origin, u64::min)
+    };
+    let ended = last_of_lineages(good.clone())
         .into_iter()
         .filter(|(lineage, last)| {
-            let origin = newest.origins.get(lineage.source);
+            let origins = lineage.origin.zip(newest.origins.get(lineage.source));
             newest.series().any(|slot| slot == lineage.slot)
-                && origin.is_some_and(|origin| {
-                    *origin != lineage.origin && last.time.unix_millis() < *origin
+                && origins.is_some_and(|(old, new)| {
+                    old != *new && last.time.unix_millis() < began(lineage.source, *new)
                 })
         });
     let Some((lineage, lost)) = ended.max_by_key(|(_, last)| last.time) else {

@@ -2,6 +2,7 @@
 
 mod absences;
 pub(crate) mod proofs;
+mod replaced;
 mod sharing;
 mod switches;
 
@@ -336,44 +337,6 @@ fn retention_keeps_the_newest_of_each_slot_and_all_that_is_not_its_own() {
 
     world.turn(1, NodeState::Down);
     assert!(catalog::expired(&world.state, &snapshots).is_empty());
-}
-
-#[test]
-fn the_backup_of_a_volume_that_started_again_empty_is_restored_only_by_name() {
-    let world = new_world();
-    let service = world.service("app");
-    let select = |snapshots: &[Snapshot], backup| {
-        let wanted = Wanted {
-            service: &service,
-            from: None,
-            slot: None,
-            backup,
-            any_slot: false,
-        };
-        catalog::select(&world.state, snapshots, &wanted)
-            .map(|(snapshot, _)| snapshot.id.clone())
-            .map_err(|refusal| refusal.0)
-    };
-    let foreign = |hour| Snapshot {
-        cluster: "another".to_owned(),
-        ..snapshot("full", hour)
-    };
-
-    for lost in [snapshot("full", 1), foreign(1)] {
-        let snapshots = [snapshot("old", 0), lost, snapshot_since(2, "empty", 3)];
-        let refused = select(&snapshots, "").unwrap_err();
-        assert!(refused.contains("earlier data is full"), "{refused}");
-        assert_eq!(select(&snapshots, "empty").unwrap(), "empty");
-    }
-
-    let restored = [
-        snapshot("full", 1),
-        snapshot_since(2, "empty", 2),
-        snapshot("again", 3),
-    ];
-    assert_eq!(select(&restored, "").unwrap(), "again");
-    let side_by_side = [foreign(4), snapshot_since(2, "own", 3)];
-    assert_eq!(select(&side_by_side, "").unwrap(), "own");
 }
 
 #[test]

@@ -206,9 +206,10 @@ pub(super) async fn save(
             // A restore needs about this much space.
             *size = staging::used_bytes(&path);
             origin::mark(&path, entry.time_ms);
+            let origin = origin::read(&path).or_else(|| origin::identity(&path));
             entry
                 .origins
-                .extend(origin::read(&path).map(|time_ms| (source.clone(), time_ms)));
+                .extend(origin.map(|origin| (source.clone(), origin)));
         }
         Ok(entry)
     })

@@ -31,6 +31,7 @@ use super::is_copied;
 use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
 use super::parallel::THREADS;
+pub(crate) use fanotify::file_handle;
 use large_files::LargeFiles;
 use tracker::{Changes, Tracker};
 

@@ -24,29 +24,35 @@ const MAX_HANDLE: u8 = 128;
 /// What precedes the handle in a `struct fanotify_event_info_fid`.
 const INFO_HEADER: usize = 12;
 
+/// Returns the `struct file_handle` of a file, padded with zeros. Unlike an inode number, no later file gets it.
+pub(crate) fn file_handle(file: &File) -> io::Result<[u8; HANDLE_HEADER + MAX_HANDLE as usize]> {
+    let mut handle = [0_u8; HANDLE_HEADER + MAX_HANDLE as usize];
+    handle[..4].copy_from_slice(&u32::from(MAX_HANDLE).to_ne_bytes());
+    let mut mount: libc::c_int = 0;
+    // SAFETY: `handle` has the size that its header states, and all pointers outlive the call.
+    let result = unsafe {
+        libc::syscall(
+            libc::SYS_name_to_handle_at,
+            file.as_raw_fd(),
+            c"".as_ptr(),
+            handle.as_mut_ptr(),
+            &raw mut mount,
+            libc::AT_EMPTY_PATH,
+        )
+    };
+    if result != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    Ok(handle)
+}
+
 /// A hash of a file's handle. A collision only has an unchanged file examined.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) struct FileId(u64);
 
 impl FileId {
     pub(super) fn of(file: &File) -> io::Result<Self> {
-        let mut handle = [0_u8; HANDLE_HEADER + MAX_HANDLE as usize];
-        handle[..4].copy_from_slice(&u32::from(MAX_HANDLE).to_ne_bytes());
-        let mut mount: libc::c_int = 0;
-        // SAFETY: `handle` has the size that its header states, and all pointers outlive the call.
-        let result = unsafe {
-            libc::syscall(
-                libc::SYS_name_to_handle_at,
-                file.as_raw_fd(),
-                c"".as_ptr(),
-                handle.as_mut_ptr(),
-                &raw mut mount,
-                libc::AT_EMPTY_PATH,
-            )
-        };
-        if result != 0 {
-            return Err(io::Error::last_os_error());
-        }
+        let handle = file_handle(file)?;
         Ok(Self::parse(&handle).ok_or(io::ErrorKind::InvalidData)?.0)
     }
 
