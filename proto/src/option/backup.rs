@@ -118,7 +118,7 @@ pub(super) const LOAD_TOLERANCE: ServiceOption = ServiceOption {
             .map(drop)
             .ok_or_else(|| "expected a whole number from 0 to 100".to_owned())
     },
-    help: "How much of a dump may be missing after its load [default: 10, or 99 with a drill command]",
+    help: "How much of a dump may be missing after its load [default: 2]",
     ..DUMP
 };
 

@@ -305,9 +305,9 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.back_up("db");
     update("--backup-load=busybox grep answer >/rows/kept; redis-cli -e </rows/kept");
     site.fails("backup restore db", "50% of the data is missing");
-    // The user's check decides, however the sizes differ.
+    // A check that passes does not vouch for the rest.
     update("--backup-drill-command=test $(redis-cli get answer) = 42");
-    assert!(!site.ok("backup restore db").contains("except for"));
+    site.fails("backup restore db", "50% of the data is missing");
 
     // A tolerance that the user has set is exact.
     update("--backup-load-tolerance=0");
@@ -322,8 +322,8 @@ fn a_dump_is_restored_only_into_a_redis_that_saves_it() {
     site.fails("backup restore db", "--backup-load-tolerance 1");
     assert_eq!(site.exec(ON, "db", "redis-cli get visits"), "17");
     update("--backup-load-tolerance=1");
-    assert!(site.ok("backup restore db").contains("except for 14 bytes"));
-    assert!(site.ok(drill).contains("except for 14 bytes"));
+    assert!(site.ok("backup restore db").contains("14 bytes smaller"));
+    assert!(site.ok(drill).contains("14 bytes smaller"));
 
     // Without -e, the client goes on after an error.
     update("--backup-load=busybox sed 's/set visits/wrong/' >/rows/kept; redis-cli </rows/kept");
@@ -365,7 +365,7 @@ fn a_dump_that_is_shorter_after_its_load_is_restored() {
     }
 
     site.back_up("db");
-    assert!(!site.ok("backup restore db").contains("except for"));
+    assert!(site.ok("backup restore db").contains("bytes smaller"));
     site.cluster
         .until("the rows are back", || sql("table t19").out == "1\n");
 }

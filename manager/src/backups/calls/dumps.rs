@@ -19,11 +19,9 @@ use crate::state::backups::{DumpStage, Part, Phase, ScriptStage};
 /// The first call repeats a failing load command only for this long, so that the user sees why the second one waits.
 const FIRST_START_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The percentage by which the dump after a load may be smaller. Dumps of the same data differ by a few percent: a load
-/// gives PostgreSQL's objects other IDs, and another order compresses differently.
-const UNCHECKED_TOLERANCE: u32 = 10;
-/// The user's check judges the data, of which much may have expired. The size only shows whether the service has kept anything.
-const CHECKED_TOLERANCE: u32 = 99;
+/// The percentage by which the dump after a load may be smaller. Dumps of the same data differ a little: a load gives
+/// PostgreSQL's objects other IDs, and another order compresses differently.
+const DEFAULT_TOLERANCE: u32 = 2;
 
 /// Returns `None` if the files of the part are saved.
 pub(crate) fn command(
@@ -141,11 +139,7 @@ impl BackupCalls {
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
             after_script: false,
-            tolerance: tolerance.unwrap_or(if restore.command.is_empty() {
-                UNCHECKED_TOLERANCE
-            } else {
-                CHECKED_TOLERANCE
-            }),
+            tolerance: tolerance.unwrap_or(DEFAULT_TOLERANCE),
         };
         drop(state);
 
@@ -153,11 +147,7 @@ impl BackupCalls {
             Err(status) if is_retry && status.code() == Code::Aborted => {
                 Err(Status::failed_precondition(status.message()))
             }
-            loaded => {
-                // A smaller dump means missing data only to a user who has asked for that comparison.
-                let missing_bytes = loaded?.get_ref().missing_bytes;
-                Ok(BackupOutput::Loaded(tolerance.map_or(0, |_| missing_bytes)))
-            }
+            loaded => Ok(BackupOutput::Loaded(loaded?.get_ref().missing_bytes)),
         }
     }
 }

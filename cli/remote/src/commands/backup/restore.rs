@@ -159,17 +159,17 @@ impl Plan {
 
     /// Returns the end of the sentence that reports success.
     fn exceptions(&self, status: &wire::GetRestoreResponse) -> String {
-        let mut missing = self.missing.clone();
+        let mut text = String::new();
+        if !self.missing.is_empty() {
+            text = format!(", except for {}", self.missing.join(", "));
+        }
         if status.missing_bytes > 0 {
-            missing.push(format!(
-                "{} bytes of the dump, which --backup-load-tolerance allows",
+            text = format!(
+                "{text}. A dump of the loaded data is {} bytes smaller than the backup, which --backup-load-tolerance allows",
                 status.missing_bytes
-            ));
+            );
         }
-        if missing.is_empty() {
-            return String::new();
-        }
-        format!(", except for {}", missing.join(", "))
+        text
     }
 
     async fn start(&self, client: &Client) -> anyhow::Result<()> {
