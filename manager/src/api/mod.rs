@@ -5,6 +5,7 @@
 //! command that changes nothing returns immediately, without a log entry.
 
 mod backups;
+mod conceal;
 mod drain;
 mod drill_checks;
 mod drills;

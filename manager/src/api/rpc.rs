@@ -13,6 +13,7 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::wire::{self, WireError, WireId};
 use tonic::{Request, Response, Status};
 
+use super::conceal::Values;
 use super::images::image_options;
 use super::rollout::{ChangeRequest, RolloutOptions, UpdateAction};
 use super::run_mode::RunMode;
@@ -200,7 +201,12 @@ impl wire::control_server::Control for Control {
         let with_previous = skep_proto::engine_api::is_caller(&request);
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        super::service_list::list(&state, &message, with_previous).map(Response::new)
+        let mut list = super::service_list::list(&state, &message, with_previous)?;
+        let values = Values::current(&state);
+        for entry in &mut list.services {
+            values.in_service(&mut entry.service);
+        }
+        Ok(Response::new(list))
     }
 
     async fn get_service(
@@ -210,7 +216,9 @@ impl wire::control_server::Control for Control {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.service(&message.reference)?;
-        Ok(Response::new(show::service(&state, &found)))
+        let mut entry = show::service(&state, &found);
+        Values::current(&state).in_service(&mut entry.service);
+        Ok(Response::new(entry))
     }
 
     async fn watch_service(
@@ -226,33 +234,37 @@ impl wire::control_server::Control for Control {
     ) -> RpcResult<wire::ListTasksAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
-        Ok(Response::new(tasks::list(
-            &state,
-            &message,
-            self.view().conditions(),
-        )?))
+        let mut list = tasks::list(&state, &message, self.view().conditions())?;
+        let values = Values::current(&state);
+        let of_page = list.specs.iter_mut().map(|listed| &mut listed.spec);
+        for spec in of_page.chain(list.tasks.iter_mut().map(|entry| &mut entry.spec)) {
+            values.in_task(spec);
+        }
+        Ok(Response::new(list))
     }
 
     async fn get_task(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::TaskEntry> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.task(&message.reference)?;
-        Ok(Response::new(show::task(
+        let mut entry = show::task(
             &state,
             &mut Guard::new(&state, self.view().conditions()),
             &found,
-        )))
+        );
+        Values::current(&state).in_task(&mut entry.spec);
+        Ok(Response::new(entry))
     }
 
     async fn why_task(&self, request: Request<wire::GetRequest>) -> RpcResult<wire::WhyTaskAnswer> {
         let message = request.into_inner();
         let state = self.read_as(stale(message.read)).await?;
         let found = Access::current(&state)?.task(&message.reference)?;
-        Ok(Response::new(show::why(
-            &state,
-            &found,
-            self.view().conditions(),
-        )))
+        let mut why = show::why(&state, &found, self.view().conditions());
+        if let Some(entry) = &mut why.task {
+            Values::current(&state).in_task(&mut entry.spec);
+        }
+        Ok(Response::new(why))
     }
 
     async fn list_nodes(

@@ -10,6 +10,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::codegen::BoxStream;
 
+use super::conceal::Values;
 use super::{Control, show};
 use crate::access::Access;
 use crate::rpc::errors;
@@ -31,14 +32,14 @@ impl Control {
     ) -> Result<ProgressStream, Status> {
         let request = wire::optional(req.rollout, "rollout");
         let request: Option<Request> = request.map_err(|error| errors::malformed(&error))?;
-        let service = Access::current(&self.read().await?)?
-            .service(&req.reference)?
-            .id;
+        let state = self.read().await?;
+        let service = Access::current(&state)?.service(&req.reference)?.id;
+        let values = Values::current(&state);
         let (sender, receiver) = mpsc::channel(SEND_BUFFER);
         let control = self.clone();
         tokio::spawn(async move {
             let result = tokio::select! {
-                result = control.send_snapshots(service, request, &sender) => result,
+                result = control.send_snapshots(service, request, values, &sender) => result,
                 () = control.live.ended() => Some(crate::rpc::forward::no_leader()),
                 () = sender.closed() => None,
             };
@@ -54,6 +55,7 @@ impl Control {
         &self,
         service: ServiceId,
         request: Option<Request>,
+        values: Values,
         sender: &mpsc::Sender<Result<wire::ServiceProgress, Status>>,
     ) -> Option<Status> {
         let mut changes = self.store.watch();
@@ -67,10 +69,11 @@ impl Control {
             reports.mark_unchanged();
             let judged = request.map(|request| self.outcome(&state, it, request));
             let (judged, wake_at) = judged.unzip();
-            let snapshot = wire::ServiceProgress {
+            let mut snapshot = wire::ServiceProgress {
                 outcome: judged.map(Into::into),
                 ..show::progress(&state, &self.live, it, self.view().conditions())
             };
+            values.in_service(&mut snapshot.service);
             if last.as_ref() != Some(&snapshot) {
                 sender.send(Ok(snapshot.clone())).await.ok()?;
                 last = Some(snapshot);

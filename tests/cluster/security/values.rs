@@ -53,7 +53,7 @@ const OUTPUTS: &str = r#"
 
 #[test]
 #[ignore = "slow tier"]
-fn no_plan_history_or_event_shows_a_value() {
+fn no_plan_history_event_or_read_token_shows_a_value() {
     let cluster = Cluster::up(SKEP, 1, 0);
     let run = |script: &str| {
         let script = script
@@ -93,6 +93,24 @@ fn no_plan_history_or_event_shows_a_value() {
     }
     assert!(!shown.contains(MARK), "{shown}");
     assert!(run("skep service inspect shop_db").contains(MARK));
+
+    let reader = RemoteClient::new(&cluster, &[1], &["--role", "read", "reader"]);
+    let task = cluster.skep_ok(ON, "service ps -q shop_db");
+    let inspect_task = format!("task inspect {}", task.lines().next().unwrap());
+    for (line, named) in [
+        ("service inspect shop_db shop_tool", "URL=(hidden:"),
+        (&inspect_task, "URL=(hidden:"),
+        ("service ls --format json", "shop_tool"),
+        ("service ps --format json shop_db", "shop_db"),
+        ("rollout history --revision 2 shop_db", "env URL"),
+        ("rollout status shop_db", ""),
+    ] {
+        let ended = reader.skep(line);
+        assert!(
+            ended.code == 0 && ended.out.contains(named) && !ended.out.contains(MARK),
+            "{line}: {ended:?}"
+        );
+    }
 }
 
 #[test]
