@@ -76,6 +76,19 @@ pub(crate) fn confirmed_outcome(
     {
         outcome = wait.outcome(survey.reached(wait.deadline));
     }
+    if outcome.state == OutcomeState::Succeeded
+        && request.until == Until::Stays
+        && !survey.any_version
+        && !service.spec.mode.is_job()
+        && let Some((reason, deadline)) = silent_peers::doubt(state, service)
+    {
+        let state = if survey.reached(deadline) {
+            OutcomeState::Failed
+        } else {
+            OutcomeState::InProgress
+        };
+        outcome = Outcome { state, reason };
+    }
     match outcome.state {
         OutcomeState::Succeeded
             if request.until == Until::Stays

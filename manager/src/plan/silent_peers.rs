@@ -11,11 +11,13 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{LastHeard, node_loss, volumes};
+use super::{LastHeard, node_loss};
 use crate::state::{Serving, State};
 
 /// The leader knows this long after a node is down whether it serves, and whether its standby process works.
 const DECIDED_AFTER: Duration = Duration::from_secs(6);
+/// By then, a silent node's tasks without data have been replaced on other nodes.
+const MAX_WAIT: Duration = Duration::from_secs(90);
 
 /// Whether `node` may be missing from a view of `network` that was sent at `time`.
 fn may_be_unknown(state: &State, node: &Node, network: NetworkId, time: ClusterTime) -> bool {
@@ -42,6 +44,10 @@ fn networks<'a>(state: &'a State, task: &Task) -> impl Iterator<Item = NetworkId
     spec.into_iter()
         .flat_map(|spec| &spec.networks)
         .map(|used| used.network)
+}
+
+fn runs(task: &Task) -> bool {
+    task.desired <= TaskState::Running && task.status.state == TaskState::Running
 }
 
 /// Whether a silent node learns new addresses. That takes a standby process that runs.
@@ -102,6 +108,33 @@ pub(super) fn avoided(state: &State, service: &Service) -> BTreeSet<NodeId> {
         .collect()
 }
 
+/// Returns why an update must not replace a working task: its successor may not reach what the task still does.
+pub(super) fn obstacle(state: &State, service: &Service, old: &Task) -> Option<String> {
+    let mut found = blocked(state, service);
+    found.retain(|(node, _)| old.node == Some(*node));
+    describe(state, service, found)
+}
+
+/// Returns why the tasks that have started during a silence may not work, and until when a rollout waits for that to end.
+pub(super) fn doubt(state: &State, service: &Service) -> Option<(String, ClusterTime)> {
+    let silent_since = state.serving_nodes().map(|(_, since)| since).min()?;
+    let mut found = blocked(state, service);
+    let nodes = BTreeSet::from_iter(found.iter().map(|(node, _)| *node));
+
+    // A node falls silent some time before it counts as down.
+    let started = state.tasks_of(service.id).filter_map(|task| {
+        let (node, at) = (task.node?, state.times(task.id).running?);
+        let is_new = runs(task) && at.after(DECIDED_AFTER) > silent_since;
+        (is_new && nodes.contains(&node)).then_some((node, at))
+    });
+    let (nodes, times): (BTreeSet<_>, BTreeSet<_>) = started.unzip();
+    found.retain(|(node, _)| nodes.contains(node));
+    Some((
+        describe(state, service, found)?,
+        times.last()?.after(MAX_WAIT),
+    ))
+}
+
 /// Warns before tasks are placed.
 pub(crate) fn warning(state: &State, service: &Service) -> Option<String> {
     describe(state, service, blocked(state, service))
@@ -113,7 +146,7 @@ pub(super) fn final_warning(state: &State, service: &Service) -> Option<String> 
     found.retain(|(node, _)| {
         state
             .tasks_on(*node)
-            .any(|task| task.service == service.id && volumes::is_live(task))
+            .any(|task| task.service == service.id && runs(task))
     });
     describe(state, service, found).or_else(|| {
         let is_lost = |peer: &&Service| {

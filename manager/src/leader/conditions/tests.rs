@@ -499,7 +499,7 @@ fn new_tasks_go_to_the_nodes_that_a_silent_peer_knows() {
 }
 
 #[test]
-fn updates_and_drains_warn_once_a_silent_peer_has_lost_its_standby_process() {
+fn no_rollout_succeeds_once_a_silent_peer_has_lost_its_standby_process() {
     let mut world = World::new();
     create(&mut world, "db", |spec| {
         pin(spec, "node-1");
@@ -514,7 +514,7 @@ fn updates_and_drains_warn_once_a_silent_peer_has_lost_its_standby_process() {
         world.run(20);
         let now = world.facts.now;
         let (outcome, _) = plan::outcome(&world.state, &world.service("web"), Request::NEWEST, now);
-        assert_eq!(outcome.state, OutcomeState::Succeeded);
+        assert_eq!(outcome.state == OutcomeState::Succeeded, !is_stalled);
         assert_eq!(
             outcome.reason.contains("on node-2 may not reach db"),
             is_stalled
@@ -532,7 +532,38 @@ fn updates_and_drains_warn_once_a_silent_peer_has_lost_its_standby_process() {
                 .any(|cost| cost.text.contains("node-3 may not reach db"))
         );
     }
+    assert_eq!(verdict(&world), OutcomeState::InProgress);
+    world.run(200);
+    assert_eq!(verdict(&world), OutcomeState::Failed);
     assert_eq!(world.state.reloaded(), world.state);
+}
+
+#[test]
+fn an_update_keeps_the_tasks_that_still_reach_a_silent_peer() {
+    let mut world = World::new();
+    create(&mut world, "db", |spec| {
+        pin(spec, "node-1");
+        spec.lost_after = Some(Duration::from_secs(600));
+    });
+    create(&mut world, "web", |spec| {
+        pin(spec, "node-2");
+        spec.update.failure_action = FailureAction::Rollback;
+    });
+    let web = world.service("web").id;
+    let old = world.state.tasks_of(web).next().unwrap().id;
+    world.run(20);
+    freeze(&mut world);
+    world.stalled.extend([FIRST]);
+    world.run(20);
+    assert_eq!(verdict(&world), OutcomeState::Succeeded);
+
+    world.set_image("web", "works-too");
+    world.run(20);
+    let now = world.facts.now;
+    let (outcome, _) = plan::outcome(&world.state, &world.service("web"), Request::NEWEST, now);
+    assert_eq!(outcome.state, OutcomeState::RolledBack);
+    assert!(outcome.reason.contains("may not reach db"), "{outcome:?}");
+    assert_eq!(world.state.task(old).unwrap().desired, TaskState::Running);
 }
 
 #[test]

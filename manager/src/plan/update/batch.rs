@@ -10,9 +10,9 @@ use skep_proto::time::ClusterTime;
 
 use super::prepare::Chosen;
 use super::{SlotTasks, fallback, parallelism, prepare, previous_template};
-use crate::plan::PullProgress;
 use crate::plan::draft::Draft;
 use crate::plan::stop::{Purpose, Refusal};
+use crate::plan::{PullProgress, silent_peers};
 use crate::state::State;
 use crate::state::sentences::WAITING_FOR_IMAGE;
 
@@ -71,6 +71,13 @@ pub(super) fn choose<'a>(
             Err(refusal) => return Err(format!("{}.{} {refusal}", service.spec.name, tasks.slot)),
         };
         let working = old.filter(|it| guard.is_healthy(it)).or(recovering);
+        if !has_begun
+            && !update.state.rolls_back()
+            && let Some(reason) =
+                working.and_then(|old| silent_peers::obstacle(&draft.state, service, old))
+        {
+            return Err(reason);
+        }
         match working.and_then(|old| prepare::pending_pull(draft, service, update, old)) {
             Some((host, PullProgress::Failed(error))) => {
                 return Err(format!(
