@@ -21,6 +21,7 @@ mod listeners;
 mod local;
 mod metadata;
 mod origin;
+mod other_writers;
 mod proxy;
 mod reading;
 mod repository;

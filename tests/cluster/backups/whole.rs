@@ -95,3 +95,34 @@ fn no_drill_passes_on_a_backup_that_lacks_a_mount() {
     site.ok("service update -q --label-rm skep.backup-exclude db");
     site.fails("drill restore db -- /bin/busybox true", &site.path("out"));
 }
+
+/// Like a share, tmpfs is a file system whose changes skep does not track.
+#[test]
+#[ignore = "slow tier"]
+fn a_backup_fails_while_a_writer_that_cannot_be_frozen_changes_a_bind_mount() {
+    let site = Site::new(Cluster::up(SKEP, 1, 0), &debian_restic());
+    site.configure("");
+    site.cluster.shell(
+        ON,
+        "mkdir /tmp/share && mount -t tmpfs -o size=200m share /tmp/share && head -c 32M /dev/urandom >/tmp/share/large",
+    );
+    site.create_counter(
+        "db",
+        ON,
+        "--backup-max-pause 20s --mount type=bind,source=/tmp/share,target=/share",
+    );
+    site.exec(ON, "db", "echo first >/share/mark");
+
+    let script = "until [ -e /tmp/enough ]; do echo row >>/tmp/share/log; sleep 0.001; done";
+    let command = site.cluster.lab.command(ON, &["sh", "-c", script]);
+    let mut writer = command.unwrap().spawn().unwrap();
+    // A backup that falls between two writes is whole, and succeeds.
+    site.cluster.until("a backup meets the writes", || {
+        let ended = site.cluster.skep_output(ON, "backup now db");
+        ended.code != 0 && (ended.out + &ended.err).contains("keeps writing to /tmp/share")
+    });
+
+    site.cluster.shell(ON, "touch /tmp/enough");
+    writer.wait().unwrap();
+    site.back_up("db");
+}

@@ -1,7 +1,8 @@
 //! Copies volumes and bind mounts as they are at one instant.
 //!
 //! The copy is brought up to date while the containers run. Then all containers that can write to a source are frozen, and
-//! one more pass copies what may have changed. That copy counts only if every one of them was still frozen afterwards.
+//! one more pass copies what may have changed. That copy counts only if every one of them was still frozen afterwards,
+//! and if no other machine has changed a shared directory meanwhile.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,8 @@ use tokio_util::sync::CancellationToken;
 use super::activity::Activity;
 use super::staging::{Directories, used_bytes};
 use super::{
-    BackupError, Backups, check_space, create_private, metadata, origin, remove, snapshot,
+    BackupError, Backups, check_space, create_private, metadata, origin, other_writers, remove,
+    snapshot,
 };
 use crate::agent::drill::ThawGuard;
 use crate::volumes::transfer::mirror::{self, Interrupt, Mirror, Writers};
@@ -42,6 +44,10 @@ const MAX_FREEZES: usize = 3;
 const MAX_LEASED_FREEZES: usize = 10;
 /// The containers run for as long as they were frozen, up to this time, before the next attempt.
 const MAX_RECOVERY: Duration = Duration::from_secs(5);
+/// So many freezes may meet the writes of another machine.
+const MAX_DISTURBED_FREEZES: usize = 5;
+/// The wait for the end of such writes.
+const DISTURBED_WAIT: Duration = Duration::from_secs(1);
 
 /// What is known about some staging copies.
 #[derive(Debug, Default)]
@@ -112,6 +118,11 @@ impl Source {
 
     fn copy(&self) -> PathBuf {
         self.directory.join(snapshot::path_of(&self.name))
+    }
+
+    /// Whether it is a bind mount, or a volume that binds a directory.
+    fn is_directory(&self) -> bool {
+        self.content.as_ref() != Some(&self.mounted)
     }
 
     fn is_written_by(&self, container: &Container) -> bool {
@@ -210,39 +221,31 @@ impl Staging {
         let is_wanted = || capture.check_wanted();
         let mut freezes = 0;
         let mut leased_freezes = 0;
+        let mut disturbed_freezes = 0;
         let mut has_missed_writes = false;
         loop {
-            // After a long pass, much has changed again.
-            for pass in 0..MAX_PASSES {
-                let took = self.catch_up(sources, &is_wanted)?;
-                let mut mirrors = self.mirrors.values_mut();
-                let can_gain = |mirror: &mut Mirror| {
-                    mirror.backlog() > MAX_BACKLOG || took >= SHORT_PASS && mirror.follows_writes()
-                };
-                if pass == 0 && took >= capture.max_pause / 2 {
-                    // After a moment's freeze, the next pass is the last to read the files that are only held open.
-                    let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
-                    if freeze.wait().is_ok() {
-                        self.note_freeze(sources);
-                    }
-                    freeze.end();
-                } else if !mirrors.any(can_gain) {
-                    break;
-                }
-            }
+            self.approach(backups, sources, capture)?;
 
             let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
             let in_time = || is_wanted().and_then(|()| freeze.check_deadline());
             let copied = freeze.wait().and_then(|()| {
-                self.note_freeze(sources);
-                self.update(sources, Writers::Frozen, &in_time)
+                let disturbed = self.update_frozen(sources, &in_time)?;
+                freeze.check_unbroken(backups, sources)?;
+                Ok(disturbed)
             });
-            let copied = copied.and_then(|()| freeze.check_unbroken(backups, sources));
             let pause = freeze.end();
 
             match copied {
-                Ok(()) if self.verify(sources, &is_wanted)? => return Ok(pause),
-                Ok(()) => {
+                Ok(Some(source)) => {
+                    disturbed_freezes += 1;
+                    if disturbed_freezes == MAX_DISTURBED_FREEZES {
+                        return Err(keeps_changing(source));
+                    }
+                    std::thread::park_timeout(DISTURBED_WAIT);
+                    continue;
+                }
+                Ok(None) if self.verify(sources, &is_wanted)? => return Ok(pause),
+                Ok(None) => {
                     if std::mem::replace(&mut has_missed_writes, true) {
                         self.mirrors
                             .values_mut()
@@ -272,6 +275,59 @@ impl Staging {
             }
             tracing::warn!(?needed, "a capture has exceeded its pause, and is repeated");
         }
+    }
+
+    /// Makes passes while the containers run, until a further one would not shorten the pause.
+    fn approach(
+        &mut self,
+        backups: &Backups,
+        sources: &[Source],
+        capture: &Capture<'_>,
+    ) -> Result<(), BackupError> {
+        let is_wanted = || capture.check_wanted();
+        // After a long pass, much has changed again.
+        for pass in 0..MAX_PASSES {
+            let took = self.catch_up(sources, &is_wanted)?;
+            let mut mirrors = self.mirrors.values_mut();
+            let can_gain = |mirror: &mut Mirror| {
+                mirror.backlog() > MAX_BACKLOG || took >= SHORT_PASS && mirror.follows_writes()
+            };
+            if pass == 0 && took >= capture.max_pause / 2 {
+                // After a moment's freeze, the next pass is the last to read the files that are only held open.
+                let freeze = Freeze::begin(backups, sources, capture.max_pause)?;
+                if freeze.wait().is_ok() {
+                    self.note_freeze(sources);
+                }
+                freeze.end();
+            } else if !mirrors.any(can_gain) {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the pass of a freeze. Returns a source that something else has changed meanwhile.
+    fn update_frozen<'a>(
+        &mut self,
+        sources: &'a [Source],
+        interrupt: &Interrupt<'_>,
+    ) -> io::Result<Option<&'a Source>> {
+        self.note_freeze(sources);
+        // A pass visits all files of these anyway.
+        let mut watched = Vec::new();
+        for source in sources {
+            if source.is_directory() && !self.mirror(source).is_tracked() {
+                watched.push((source, other_writers::fingerprint(&source.path, interrupt)?));
+            }
+        }
+
+        self.update(sources, Writers::Frozen, interrupt)?;
+        for (source, before) in watched {
+            if other_writers::fingerprint(&source.path, interrupt)? != before {
+                return Ok(Some(source));
+            }
+        }
+        Ok(None)
     }
 
     fn note_freeze(&mut self, sources: &[Source]) {
@@ -398,6 +454,14 @@ impl Staging {
             "the disk filled up, so the staging copy was removed: {error}"
         ))
     }
+}
+
+fn keeps_changing(source: &Source) -> BackupError {
+    BackupError::Refused(format!(
+        "another machine or a program outside the containers keeps writing to {}, so no copy was from one instant and nothing \
+         was saved; choose a time without such writes, or leave that mount out with --backup-exclude and take snapshots on its server",
+        source.name
+    ))
 }
 
 fn pause_exceeded(limit: Duration, needed: Duration, clones: bool) -> BackupError {

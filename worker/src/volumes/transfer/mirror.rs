@@ -120,6 +120,11 @@ impl Mirror {
     });
     }
 
+    /// Whether the kernel reports the changes of the source. It cannot on a share.
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.tracker.is_some()
+    }
+
     /// Frees what only the passes of one capture need.
     pub(crate) fn finish(&mut self) {
         self.tracker = None;
@@ -257,7 +262,7 @@ impl Mirror {
 }
 
 /// Whether a copy lacks an entry. Keeps the walk out of such a directory.
-fn is_left_out(node: &Node) -> bool {
+pub(crate) fn is_left_out(node: &Node) -> bool {
     if node.depth == 1 && node.path.file_name().is_some_and(is_restore_copy) {
         node.select_content(Vec::new());
         return true;
