@@ -89,6 +89,7 @@ pub(super) fn of_change(state: &State, old: &Service, new: &Service) -> Vec<Stri
     }
     if replaces {
         warnings.extend(revoked(state, old, &new.spec));
+        warnings.extend(volumes::hidden_image_files(state, old, new));
     }
     warnings.extend(of_hosts(state));
     warnings

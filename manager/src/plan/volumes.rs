@@ -21,7 +21,7 @@ use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{State, VolumeUser};
 
 pub use changes::{Conflict, check_new, check_update};
-pub(crate) use changes::{empty_namesake, left_behind, obstacle, warnings};
+pub(crate) use changes::{empty_namesake, hidden_image_files, left_behind, obstacle, warnings};
 pub(crate) use home::Home;
 pub(super) use home::{has_record, node_of};
 pub(super) use placement::{Placement, Wait, place, unfit};

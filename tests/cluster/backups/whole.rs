@@ -126,3 +126,23 @@ fn a_backup_fails_while_a_writer_that_cannot_be_frozen_changes_a_bind_mount() {
     writer.wait().unwrap();
     site.back_up("db");
 }
+
+#[test]
+#[ignore = "slow tier"]
+fn an_update_says_that_a_kept_volume_hides_the_files_of_its_new_image() {
+    let site = with_three_mounts();
+    let warns = |flags: &str| {
+        let ended = site
+            .cluster
+            .skep_output(ON, &format!("service update -q {flags} db"));
+        assert_eq!(ended.code, 0, "{ended:?}");
+        ended
+            .err
+            .contains("keeps its anonymous volume at /declared,")
+    };
+    assert!(!warns("--force"));
+
+    site.ok("image tag localhost/db:1 localhost/db:2");
+    assert!(warns("--image localhost/db:2"));
+    assert!(!warns("--image localhost/db:1 --on-volume-loss empty"));
+}

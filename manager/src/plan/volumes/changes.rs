@@ -391,3 +391,26 @@ pub(crate) fn left_behind(state: &State, service: &Service) -> Vec<String> {
     }
     found.into_iter().take(MAX_WARNINGS).collect()
 }
+
+/// Returns a warning if the tasks of a new image get the anonymous volumes that earlier tasks have written to. Managers do not
+/// know whether the image has any files there.
+pub(crate) fn hidden_image_files(state: &State, old: &Service, new: &Service) -> Option<String> {
+    if old.spec.task.container.image == new.spec.task.container.image
+        || !state.uses_anonymous_volumes(new)
+    {
+        return None;
+    }
+    // Only its tasks name the slots of a global service.
+    let used = state.tasks_of(old.id).map(|task| task.slot);
+    let volumes = BTreeSet::from_iter(slots(state, new, MAX_SLOTS).chain(used))
+        .into_iter()
+        .flat_map(|slot| slot_volumes::owned(state, new, (new.template, &new.spec.task), slot));
+    let targets = BTreeSet::from_iter(volumes.filter_map(|volume| volume.anonymous));
+    targets.first()?;
+    Some(format!(
+        "{} keeps its anonymous volume at {}, so any files that the new image has there are not used; if that is code, and the \
+         volume has no data that you need, set --on-volume-loss empty",
+        new.spec.name,
+        Vec::from_iter(targets).join(" and ")
+    ))
+}
