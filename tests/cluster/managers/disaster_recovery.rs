@@ -172,8 +172,16 @@ fn a_backup_restores_a_cluster_that_lost_all_managers() {
     let refused = cluster.attempt("node-1", &["swarm", "restore", damaged.to_str().unwrap()]);
     assert!(refused.err.contains("damaged"), "{}", refused.err);
 
-    let output = cluster.skep("node-1", &["swarm", "restore", file]);
-    assert!(output.contains("only manager"), "{output}");
+    let ended = cluster.attempt("node-1", &["swarm", "restore", file]);
+    assert!(
+        ended.code == 0 && ended.out.contains("only manager"),
+        "{ended:?}"
+    );
+    assert!(
+        ended
+            .err
+            .contains("2 nodes of the backup are members again")
+    );
     cluster.until("the worker is back", || {
         let nodes = cluster
             .try_list("node-1", &["node", "ls"])

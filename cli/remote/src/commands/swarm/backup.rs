@@ -129,7 +129,14 @@ pub(crate) async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Resu
     let path = args.file.as_ref().context("name the file of the backup")?;
     let backup = read(path)?;
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
-    send(client, &addresses, backup, Vec::new(), file).await
+    let nodes = backup.nodes.len();
+    let code = send(client, &addresses, backup, Vec::new(), file).await?;
+    if nodes > 1 {
+        output::notice(&format!(
+            "Warning: all {nodes} nodes of the backup are members again, also any that you have removed since; check: skep node ls"
+        ));
+    }
+    Ok(code)
 }
 
 /// Like [`restore`], for a state from a repository. The nodes that its newest state lacks stay removed.
