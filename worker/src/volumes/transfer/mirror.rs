@@ -32,6 +32,7 @@ use super::is_copied;
 use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
 use super::parallel::THREADS;
+pub(crate) use fanotify::file_handle;
 use large_files::LargeFiles;
 use tracker::{Changes, Tracker};
 
@@ -118,6 +119,11 @@ impl Mirror {
         tracing::debug!(source = %source.display(), %error, "cannot track changes, so each pass visits all files");
         None
     });
+    }
+
+    /// Whether the kernel reports the changes of the source. It cannot on a share.
+    pub(crate) fn is_tracked(&self) -> bool {
+        self.tracker.is_some()
     }
 
     /// Frees what only the passes of one capture need.
@@ -257,7 +263,7 @@ impl Mirror {
 }
 
 /// Whether a copy lacks an entry. Keeps the walk out of such a directory.
-fn is_left_out(node: &Node) -> bool {
+pub(crate) fn is_left_out(node: &Node) -> bool {
     if node.depth == 1 && node.path.file_name().is_some_and(is_restore_copy) {
         node.select_content(Vec::new());
         return true;
