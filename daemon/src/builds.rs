@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -164,9 +164,18 @@ struct NodeImages {
     /// The images that stand for names in the Dockerfile.
     contexts: BTreeMap<String, String>,
     access: Option<BuildAccess>,
+    /// Why the token may not read an image. The builder keeps only the text of that error.
+    denial: OnceLock<Status>,
 }
 
 impl NodeImages {
+    fn status(&self, error: BuildError) -> Status {
+        match self.denial.get() {
+            Some(denial) => Status::new(denial.code(), error.to_string()),
+            None => status(error),
+        }
+    }
+
     /// Adds an image to the build's lease, and returns whether it was still there.
     async fn lease(&self, digest: Digest) -> bool {
         let store = self.leased.clone();
@@ -192,9 +201,11 @@ impl BaseImages for NodeImages {
             // A context may have been built a moment ago.
             let pull = self.pull && context.is_none();
             if let Some(access) = &self.access {
-                access
-                    .check_base(name)
-                    .map_err(|status| status.message().to_owned())?;
+                access.check_base(name).map_err(|status| {
+                    let text = status.message().to_owned();
+                    self.denial.get_or_init(|| status);
+                    text
+                })?;
             }
 
             let store = self.node.store();
@@ -273,6 +284,7 @@ impl Builds for BuildsService {
             leased: self.node.store().with_lease(),
             contexts: named_contexts(&first.contexts)?,
             access: self.access(&metadata).await?,
+            denial: OnceLock::new(),
         });
         let platform = wording.platform(&message.platform)?.unwrap_or_default();
         let mut options = options(message, platform, &tags).map_err(Status::invalid_argument)?;
@@ -284,10 +296,11 @@ impl Builds for BuildsService {
             leased = confine(leased, access, &options, &tags)?;
         }
         let late_events = events.clone();
-        let building = leased.build(options, context(first, inputs), images, events);
+        let building = leased.build(options, context(first, inputs), images.clone(), events);
         let node = self.node.clone();
         let result = async move {
-            let image = building.await.map_err(status)?;
+            let image = building.await;
+            let image = image.map_err(|error| images.status(error))?;
             let digest = image.digest.to_string();
             let warnings = node.tag_image(&digest, &tags).await.map_err(|error| {
                 let tags = tags.join(", ");

@@ -5,6 +5,7 @@
 
 mod builds;
 mod names;
+mod planned;
 mod reach;
 mod spec;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use crate::rpc::{limits, resolve};
 use crate::state::stacks::{Grant, stack_of};
 use crate::state::{Problem, State};
 pub use builds::BuildAccess;
+pub(crate) use planned::PlannedUses;
 pub(crate) use reach::validate_grant;
 use reach::{Kind, Reach};
 
@@ -266,26 +268,18 @@ impl<'a> Access<'a> {
         Ok(has_addresses.then(|| Reach::new(Kind::Setting, "subnet")))
     }
 
-    /// Returns what it lacks for the new networks and the builds of a deploy. [`Self::check_specs`] refuses that.
+    /// Returns what it lacks for the new networks and the other uses of a deploy. [`Self::check_specs`] refuses that.
     pub fn lacking_beside_specs<'s>(
         &self,
         networks: impl IntoIterator<Item = &'s NetworkSpec>,
-        build_tags: &[String],
-        build_networks: &[String],
+        uses: &PlannedUses,
     ) -> Result<Lacking, Status> {
         let mut wanted = BTreeSet::new();
         if self.is_limited() {
             for spec in networks {
                 wanted.extend(self.network_reach(spec)?);
             }
-            limits::filters("build tags", build_tags)?;
-            limits::filters("build networks", build_networks)?;
-            wanted.extend(build_tags.iter().filter_map(|tag| self.build_reach(tag)));
-            wanted.extend(
-                build_networks
-                    .iter()
-                    .map(|name| builds::network_reach(name)),
-            );
+            wanted.append(&mut uses.reach(self)?);
         }
         wanted.retain(|reach| !self.allows(reach));
         Ok(Lacking(wanted))
@@ -365,13 +359,18 @@ impl<'a> Access<'a> {
         if !self.is_limited() {
             return Ok(());
         }
+        self.check_reach(self.new_image_reach(image))
+    }
+
+    /// An image that one of its services runs needs no entry.
+    fn new_image_reach(&self, image: &ImageRef) -> Option<Reach> {
         let is_in_use = |reach: &Reach| {
             let mut images = self
                 .own_services()
                 .map(|service| &service.spec.task.container.image);
             images.any(|image| self.image_reach(image).as_ref() == Some(reach))
         };
-        self.check_reach(self.image_reach(image).filter(|reach| !is_in_use(reach)))
+        self.image_reach(image).filter(|reach| !is_in_use(reach))
     }
 
     /// Checks that an image has a name that it may build.

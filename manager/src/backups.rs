@@ -9,6 +9,7 @@ pub(crate) mod catalog;
 pub(crate) mod check;
 mod drill;
 mod mapping;
+pub(crate) mod passwords;
 pub(crate) mod proof;
 pub(crate) mod restores;
 pub(crate) mod runs;

@@ -15,6 +15,9 @@ const ALLOW_LIST: &str = "allow=10.9.0.0/16";
 const CHANGE_NETWORKS: &str = "service update --network-rm back --network-add name=back,alias=store,alias=redis --network-add other cache";
 const PG_BIN: &str = "/usr/lib/postgresql/15/bin";
 
+/// A file that says that the refresh has exited with 0.
+const REFRESHED: &str = "refreshed";
+
 /// Starts the daemon under a stand-in for systemd, so that SIGTERM means a shutdown of the machine.
 const START_UNDER_SYSTEMD: &str = r#"
     mkdir /tmp/bin; printf '#!/bin/sh\necho stopping\n' >/tmp/bin/systemctl; chmod +x /tmp/bin/systemctl
@@ -41,10 +44,11 @@ pub enum Operation {
     Networks,
     BlueGreen,
     Standby,
+    Refresh,
 }
 
 impl Operation {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Nothing,
         Self::GoodUpdate,
         Self::BadUpdate,
@@ -63,6 +67,7 @@ impl Operation {
         Self::Networks,
         Self::BlueGreen,
         Self::Standby,
+        Self::Refresh,
     ];
 
     pub fn name(self) -> &'static str {
@@ -85,6 +90,7 @@ impl Operation {
             Self::Networks => "networks",
             Self::BlueGreen => "blue-green",
             Self::Standby => "standby",
+            Self::Refresh => "refresh",
         }
     }
 
@@ -100,7 +106,7 @@ impl Operation {
     pub fn prepare_machines(self, cluster: &Cluster) {
         for node in cluster.lab.nodes().unwrap() {
             match (self, node.daemon) {
-                (Self::Backup | Self::Dump, _) => {
+                (Self::Backup | Self::Dump | Self::Refresh, _) => {
                     let restic = packages::tree(&["restic"]).join("usr/bin/restic");
                     cluster.shell(
                         &node.name,
@@ -133,7 +139,10 @@ impl Operation {
                 site.require("service update --env-add VERSION=2 web");
                 site.require(&format!("service update --route http://{HOST},port=80 --route http://staff.test,port=80,{ALLOW_LIST} web"));
             }
-            Self::Backup | Self::Dump => {
+            Self::Backup | Self::Dump | Self::Refresh => {
+                if self == Self::Refresh {
+                    site.deploy_staging();
+                }
                 if self == Self::Dump {
                     site.require(&format!(
                         "service update --backup-dump '{PG_BIN}/pg_dump -h 127.0.0.1' \
@@ -155,8 +164,11 @@ impl Operation {
         }
     }
 
-    /// Lets a standby copy get the clients' table and their first rows, which no promotion may lose then.
+    /// Lets a standby copy get the clients' table and their first rows, which no promotion may lose then. A refresh gets them too.
     pub fn await_first_writes(self, site: &Site) {
+        if self == Self::Refresh {
+            site.require("backup now db");
+        }
         if self == Self::Standby {
             let written = SystemTime::now();
             site.cluster.until("the standby copy is refreshed", || {
@@ -223,6 +235,7 @@ impl Operation {
                 run("rollout promote web", Goal::Version("2"));
             }
             Self::Standby => switch_or_promote(site, recorder),
+            Self::Refresh => refresh_staging(site, recorder),
             Self::Networks => run(CHANGE_NETWORKS, Goal::Serve("cache")),
             Self::BlueGreen => {
                 if record(site, recorder, "service scale cache-green=1", Goal::Other) == 0 {
@@ -244,6 +257,7 @@ impl Operation {
             ),
             Self::Drain => site.require(&format!("node update --availability active {VICTIM}")),
             Self::Shutdown => site.cluster.start(BYSTANDER),
+            Self::Refresh => check_staging(site),
             _ => {}
         }
     }
@@ -300,6 +314,29 @@ fn switch_or_promote(site: &Site, recorder: &Recorder) {
     let captured = recorder.now().saturating_sub(captured.elapsed().unwrap());
     if record(site, recorder, "volume promote rows", Goal::Serve("db")) == 0 {
         recorder.edit().given_up = captured..recorder.now();
+    }
+}
+
+/// The command marks the rows of production, and the migration of staging counts the marked ones.
+fn refresh_staging(site: &Site, recorder: &Recorder) {
+    let line = format!(
+        "backup restore staging_db --from db --start-timeout 30s -- {PG_BIN}/psql -h 127.0.0.1 -c \
+         'alter table writes add if not exists scrubbed bool default true'"
+    );
+    if record(site, recorder, &line, Goal::Other) == 0 {
+        fs::write(site.files.path().join(REFRESHED), "").unwrap();
+    }
+}
+
+/// A refresh that has succeeded has run its command and then the migration.
+fn check_staging(site: &Site) {
+    if site.files.path().join(REFRESHED).exists() {
+        let query = "select rows > 0 from migrated";
+        let line = format!("exec staging_db {PG_BIN}/psql -h 127.0.0.1 -Atc '{query}'");
+        site.cluster
+            .until("invariant 35: staging has the changed rows", || {
+                site.skep(&line).out.trim() == "t"
+            });
     }
 }
 

@@ -231,6 +231,21 @@ impl Site {
         )
     }
 
+    /// Deploys a second stack. Its database is on the node of production's.
+    pub fn deploy_staging(&self) {
+        let node = if self.layout.exposed == "db" {
+            VICTIM
+        } else {
+            BYSTANDER
+        };
+        let file = self.files.path().join("staging.yaml");
+        let text = include_str!("staging.yaml")
+            .replace("$NODE", node)
+            .replace("$START", &START_DATABASE.replace('$', "$$"));
+        fs::write(&file, text).unwrap();
+        self.require(&format!("stack deploy -c {} staging", file.display()));
+    }
+
     /// Gives a service its node without a constraint, so that it may move later.
     fn place(&self, service: &str, create: impl FnOnce()) {
         let avoided = if service == self.layout.exposed {

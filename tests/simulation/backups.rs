@@ -16,6 +16,7 @@ fn invariants_hold_with_backups_and_restores() {
 pub fn check_backups(seeds: &Seeds) {
     let (mut saved, mut installed) = (0, 0);
     let mut loaded = 0;
+    let mut scripted = 0;
     let mut proven = 0;
     let mut failed = Vec::new();
     for seed in seeds.iter() {
@@ -24,6 +25,7 @@ pub fn check_backups(seeds: &Seeds) {
                 saved += summary.saved;
                 installed += summary.installed;
                 loaded += summary.loaded;
+                scripted += summary.scripted;
                 proven += summary.proven;
             }
             Err(broken) => failed.push(format!("seed {seed}: {broken:?}")),
@@ -31,7 +33,9 @@ pub fn check_backups(seeds: &Seeds) {
     }
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 
-    println!("{saved} backups, {installed} restores, {loaded} of them from dumps, {proven} proven");
+    println!(
+        "{saved} backups, {installed} restores, {loaded} of them from dumps and {scripted} with a command, {proven} proven"
+    );
     assert!(seeds.is_replay() || saved > 0 && installed > 0);
     // The few worlds of the quick tier need not get that far.
     let is_long = seeds.iter().any(|seed| seed > SEEDS);
@@ -42,6 +46,16 @@ pub fn check_backups(seeds: &Seeds) {
 #[ignore = "slow tier"]
 fn a_failed_load_that_counts_as_loaded_is_caught() {
     let bug = Some(BackupBug::IgnoresFailedLoad);
+    let mut broken = (1..60)
+        .filter_map(|seed| simulate_with_backups(seed, bug).err())
+        .flatten();
+    assert!(broken.any(|violation| violation.invariant == Invariant(33)));
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_restore_without_the_changes_of_its_command_is_caught() {
+    let bug = Some(BackupBug::LosesScript);
     let mut broken = (1..60)
         .filter_map(|seed| simulate_with_backups(seed, bug).err())
         .flatten();

@@ -4,6 +4,7 @@ mod call;
 mod cluster;
 mod compare;
 mod deploy;
+mod missing;
 mod options;
 mod origin;
 mod refresh;

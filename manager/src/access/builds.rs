@@ -11,6 +11,13 @@ pub(super) fn network_reach(name: &str) -> Reach {
     Reach::new(Kind::Setting, format!("build.network:{name}"))
 }
 
+pub(super) fn base(name: &str) -> ImageRef {
+    ImageRef {
+        name: name.to_owned(),
+        digest: None,
+    }
+}
+
 /// The limits of a build that a stack token has requested.
 pub struct BuildAccess {
     state: State,
@@ -58,11 +65,7 @@ impl BuildAccess {
     /// # Errors
     /// Fails if the token may not use it.
     pub fn check_base(&self, name: &str) -> Result<(), Status> {
-        let image = ImageRef {
-            name: name.to_owned(),
-            digest: None,
-        };
-        Access::of(&self.state, &self.actor)?.check_image(&image)
+        Access::of(&self.state, &self.actor)?.check_image(&base(name))
     }
 
     /// Checks that the build may use a network besides the default bridge, such as `host`.

@@ -12,6 +12,8 @@ use skep_proto::spec::{MountSource, STACK_IMAGE_LABEL, STACK_LABEL, ServiceSpec,
 
 use super::reach::{Kind, Reach};
 use super::{Access, stack_of};
+use crate::state::VolumeUser;
+use crate::state::volumes::Binding;
 
 /// Returns a familiar image name without its tag.
 pub(super) fn repository(name: &str) -> &str {
@@ -115,9 +117,14 @@ impl Access<'_> {
             .iter()
             .map(|((user, _), mount)| (user, &mount.binding));
         let mut users = volume.users.iter().chain(mounts).peekable();
+        let is_own = |(user, binding): (&VolumeUser, &Binding)| {
+            let left = volume.left_by.get(&*user.service);
+            self.has_had(&user.service, binding.service)
+                || self.state.service(binding.service).is_none()
+                    && left.is_some_and(|stack| self.covers(stack))
+        };
         if volume.anonymous.is_some() {
-            return users.peek().is_some()
-                && users.all(|(user, binding)| self.has_had(&user.service, binding.service));
+            return users.peek().is_some() && users.all(is_own);
         }
 
         let is_mounted_by = |other: &Arc<Service>| {
@@ -129,9 +136,7 @@ impl Access<'_> {
                 _ => false,
             })
         };
-        self.owns_name(name)
-            && users.all(|(user, binding)| self.has_had(&user.service, binding.service))
-            && !self.other_services().any(is_mounted_by)
+        self.owns_name(name) && users.all(is_own) && !self.other_services().any(is_mounted_by)
     }
 
     /// Whether a service is in one of its stacks, or was in a release of one under this ID.
@@ -238,15 +243,15 @@ impl Access<'_> {
 
     /// Whether a stack whose releases it may read runs exactly this image.
     fn may_promote(&self, image: &ImageRef) -> bool {
-        let mut users = self
-            .state
-            .services()
-            .filter(|other| other.spec.task.container.image == *image);
+        let is_readable = |other: &&Arc<Service>| {
+            stack_of(&other.spec)
+                .is_some_and(|stack| self.allows(&Reach::new(Kind::Releases, stack)))
+        };
+        let mut users = (self.state.services())
+            .filter(|other| images_of(other).any(|known| known == image))
+            .filter(is_readable);
         image.digest.is_some()
-            && users.any(|other| {
-                stack_of(&other.spec)
-                    .is_some_and(|stack| self.allows(&Reach::new(Kind::Releases, stack)))
-            })
+            && users.any(|other| self.state.spec_in_force(other).task.container.image == *image)
     }
 
     /// Whether the cluster knows a digest only under other repositories. A node finds an image by its digest alone.

@@ -408,10 +408,15 @@ fn one_refusal_has_all_entries_as_words_of_a_shell() {
         ip_range: None,
         mtu: None,
     };
-    let tags = ["shop_a", "web"].map(str::to_owned);
-    let lacking = access.lacking_beside_specs([&network], &tags, &[]).unwrap();
+    let uses = PlannedUses {
+        build_tags: ["shop_a", "web"].map(str::to_owned).into(),
+        build_bases: ["alpine", "0123456789ab"].map(str::to_owned).into(),
+        missing_secrets: ["shop_key", "key"].map(str::to_owned).into(),
+        ..PlannedUses::default()
+    };
+    let lacking = access.lacking_beside_specs([&network], &uses).unwrap();
     let refusal = access.check_specs(specs.iter().map(|spec| (spec, None)), lacking);
-    let command = r"skep token update ci --allow 'build=web:latest' --allow 'label=traefik.a'\''; reboot '\''' --allow 'port=22' --allow 'setting=subnet'";
+    let command = r"skep token update ci --allow 'build=web:latest' --allow 'image=0123456789ab:latest' --allow 'label=traefik.a'\''; reboot '\''' --allow 'port=22' --allow 'secret=key' --allow 'setting=subnet'";
     assert!(refusal.unwrap_err().message().ends_with(command));
 }
 

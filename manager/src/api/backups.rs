@@ -20,7 +20,7 @@ use crate::access::Access;
 use crate::actor;
 use crate::backups::calls::{self, BackupCalls, Session, write_entry};
 use crate::backups::catalog::{self, Listing, Wanted};
-use crate::backups::{check, restores, runs, sources, switch};
+use crate::backups::{check, passwords, restores, runs, sources, switch};
 use crate::raft_store::wall_time;
 use crate::record::backups::{millis, write_phase, write_saved};
 use crate::rpc::{errors, resolve};
@@ -524,8 +524,16 @@ fn plan_restore(
     });
     if snapshot.service == service.spec.name {
         warnings.extend(catalog::changed_files(state, snapshot));
-    } else if !message.drill && stack_to_refresh(state, &service.spec.name).is_some() {
-        restore.refreshed_by = Some(actor::current_actor());
+    } else if !message.drill {
+        if restore.script.is_none() && !message.as_is {
+            // Otherwise a token could test its guesses of another stack's secrets.
+            let source = state.service_named(&snapshot.service);
+            let source = source.filter(|source| access.sees(source));
+            passwords::check_same(state, snapshot, source.map(Arc::as_ref), &service)
+                .map_err(refused)?;
+        }
+        let stack = stack_to_refresh(state, &service.spec.name);
+        restore.refreshed_by = stack.map(|_| actor::current_actor());
     }
     warnings.extend(switch::warnings(state, &restore));
     Ok((restore, warnings))

@@ -31,7 +31,7 @@ use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::stacks::rollback;
 use crate::state::owners::Owner;
-use crate::state::{Answer, Change, Entry, State, pins, uses};
+use crate::state::{Answer, Change, Entry, State, take_newest, uses};
 use crate::{actor, jobs};
 
 /// Maximum number of attempts for a change that conflicts with another.
@@ -453,21 +453,6 @@ fn went_back(state: &State, service: &Service, id: FileId) -> bool {
     };
     service.spec.labels.get(STACK_LABEL) != file.spec.labels.get(STACK_LABEL)
         && service.history.iter().any(|revision| had(&revision.spec))
-}
-
-/// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
-pub(super) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
-    let mut behind = false;
-    let is_exact = state.variable_sources(&spec.task);
-    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
-        let newest = state.file(id).map(|file| file.newest());
-        let current = pinned.filter(|_| is_exact(id));
-        if current.or_else(|| state.resolved(id, *pinned)) != newest {
-            *pinned = newest;
-            behind = true;
-        }
-    }
-    behind
 }
 
 /// Returns the service with its references to the file pinned to the newest revision, or `None` if they already are.

@@ -1,12 +1,13 @@
 //! The `Stacks` gRPC service.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use skep_proto::ids::RequestId;
 use skep_proto::image::{built_name, familiar};
 use skep_proto::level::Feature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
+use skep_proto::spec::STACK_IMAGE_LABEL;
 use skep_proto::task::Slot;
 use skep_proto::validate;
 use skep_proto::wire::stacks_server::Stacks;
@@ -23,7 +24,7 @@ use crate::raft_store::wall_time;
 use crate::record::stacks::{read_member, write_failure, write_phase};
 use crate::rpc::{errors, limits};
 use crate::stacks::requests::{self, ClientStep};
-use crate::stacks::{history, migrations, rollback, volumes};
+use crate::stacks::{history, migrations, refresh, rollback, volumes};
 use crate::state::stacks::{Phase, Release, ReleaseSpec};
 use crate::state::{Answer, State, VolumeUser, slot_volumes};
 
@@ -155,10 +156,8 @@ impl Stacks for Control {
                 .filter(|service| service.removed.is_none())
         };
         let images = services().map(|service| {
-            (
-                service.spec.name.clone(),
-                (&service.spec.task.container.image).into(),
-            )
+            let spec = state.spec_in_force(service);
+            (spec.name.clone(), (&spec.task.container.image).into())
         });
         let anonymous_data = access.covers(stack).then(|| anonymous_data(&state, stack));
         let releases = history::of(&state, stack).into_iter();
@@ -172,6 +171,12 @@ impl Stacks for Control {
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
         let migrations = services().filter(|service| state.is_migration(service));
+        let pinned = services().filter(|service| {
+            let written = state.spec_in_force(service).labels.get(STACK_IMAGE_LABEL);
+            written.is_some_and(|name| name.contains('@')) && !access.is_for_services()
+        });
+        let in_force = refresh::in_force(&state, stack).into_iter();
+        let members = in_force.flat_map(|release| &release.spec.members);
         let (volumes, kept_volumes) = if with_volumes {
             list_volumes(&state, access, stack)
         } else {
@@ -181,6 +186,8 @@ impl Stacks for Control {
             migrations: migrations
                 .map(|service| service.spec.name.clone())
                 .collect(),
+            pinned: pinned.map(|service| service.spec.name.clone()).collect(),
+            members: members.map(|member| member.name.clone()).collect(),
             volumes,
             kept_volumes,
             takes_deploys: state.has(Feature::Releases),
@@ -213,7 +220,7 @@ impl Control {
         let step = match wire::ReleaseStep::try_from(message.step) {
             Ok(wire::ReleaseStep::Unspecified) => ClientStep::Renew,
             Ok(wire::ReleaseStep::Submit) => {
-                volumes = volumes_to_record(&state, message)?;
+                volumes = volumes_to_delete(&state, message)?;
                 ClientStep::Remove(&volumes)
             }
             Ok(wire::ReleaseStep::Finish) => ClientStep::Finish(&message.error),
@@ -253,10 +260,15 @@ fn find<'a>(
     }
 }
 
-/// Whether the caller may delete a volume, with the copies that were set aside.
-fn may_delete(state: &State, access: Access<'_>, name: &str) -> bool {
+/// Whether the caller may delete a volume of a stack, with the copies that were set aside.
+fn may_delete(state: &State, access: Access<'_>, stack: &str, name: &str) -> bool {
+    // With `name`, a file may have adopted a volume that existed before the stack.
+    let is_generated = name.starts_with(&format!("{stack}_"))
+        || state
+            .volume(name)
+            .is_some_and(|volume| volume.anonymous.is_some());
     let mut records = state.volume_with_former(name);
-    records.all(|(name, _)| access.owns_copies(name))
+    is_generated && records.all(|(name, _)| access.owns_copies(name))
 }
 
 /// Returns the copies that the removal of a stack would delete, and the names of the volumes that it would keep.
@@ -267,7 +279,7 @@ fn list_volumes(
 ) -> (Vec<wire::VolumeCopy>, Vec<String>) {
     let found = volumes::of(state, stack);
     let (own, mut kept): (BTreeSet<_>, BTreeSet<_>) =
-        (found.own.into_iter()).partition(|name| may_delete(state, access, name));
+        (found.own.into_iter()).partition(|name| may_delete(state, access, stack, name));
     kept.extend(found.shared);
     kept.retain(|name| state.volume(name).is_some());
 
@@ -281,29 +293,24 @@ fn list_volumes(
 }
 
 /// Returns the [`Release::volumes`] of a removal.
-fn volumes_to_record(
+fn volumes_to_delete(
     state: &State,
     message: &wire::AdvanceReleaseRequest,
-) -> Result<BTreeMap<String, bool>, Status> {
-    let access = Access::current(state)?;
-    let names = volumes::of(state, &message.stack).own;
-    let bytes: usize = names.iter().map(|name| name.len() + 8).sum();
-    if message.delete_volumes {
-        require(state, Feature::Releases)?;
-        if bytes > MAX_VOLUME_BYTES {
-            return Err(Status::resource_exhausted(
-                "the stack has too many volumes; remove it without --volumes, and then each with: skep volume rm",
-            ));
-        }
-    } else if bytes > MAX_VOLUME_BYTES || !state.has(Feature::Releases) {
-        return Ok(BTreeMap::new());
+) -> Result<BTreeSet<String>, Status> {
+    if !message.delete_volumes {
+        return Ok(BTreeSet::new());
     }
+    require(state, Feature::Releases)?;
 
-    let recorded = names.into_iter().map(|name| {
-        let is_doomed = message.delete_volumes && may_delete(state, access, &name);
-        (name, is_doomed)
-    });
-    Ok(recorded.collect())
+    let access = Access::current(state)?;
+    let mut names = volumes::of(state, &message.stack).own;
+    names.retain(|name| may_delete(state, access, &message.stack, name));
+    if names.iter().map(|name| name.len() + 8).sum::<usize>() > MAX_VOLUME_BYTES {
+        return Err(Status::resource_exhausted(
+            "the stack has too many volumes; remove it without --volumes, and then each with: skep volume rm",
+        ));
+    }
+    Ok(names)
 }
 
 fn anonymous_data(state: &State, stack: &str) -> Vec<wire::AnonymousData> {

@@ -57,7 +57,7 @@ struct Lineage<'a> {
 }
 
 impl Snapshot {
-    fn is_own(&self, state: &State) -> bool {
+    pub(super) fn is_own(&self, state: &State) -> bool {
         state
             .cluster()
             .is_some_and(|cluster| cluster.id.to_string() == self.cluster)

@@ -1,6 +1,7 @@
 //! Runs backups, restores and drills under the real planner, and answers their calls as nodes would.
 
 mod absences;
+mod passwords;
 pub(crate) mod proofs;
 mod sharing;
 mod switches;

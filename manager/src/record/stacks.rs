@@ -117,7 +117,7 @@ fn write_release(release: &Release) -> stored::StackRelease {
         restored: release.restored.clone(),
         removed: release.removed.clone(),
         kept: release.kept.clone(),
-        volumes: release.volumes.clone(),
+        volumes: release.volumes.iter().cloned().collect(),
         error: release.error.clone(),
     }
 }
@@ -155,7 +155,7 @@ fn read_release(record: stored::StackRelease) -> Result<Release, WireError> {
         restored: record.restored,
         removed: record.removed,
         kept: record.kept,
-        volumes: record.volumes,
+        volumes: record.volumes.into_iter().collect(),
         error: record.error,
     })
 }

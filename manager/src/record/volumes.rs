@@ -288,6 +288,7 @@ pub(super) fn write_volume(name: &str, volume: &Volume) -> stored::Volume {
             .map(|(user, it)| write_binding(user, it))
             .collect(),
         mounts: mounts.collect(),
+        left_by: volume.left_by.clone(),
         anonymous: volume
             .anonymous
             .as_ref()
@@ -305,6 +306,7 @@ pub(super) fn read_volume(from: stored::Volume) -> Result<(String, Arc<Volume>),
     });
     let mut volume = Volume {
         anonymous,
+        left_by: from.left_by,
         ..Volume::default()
     };
     for it in from.copies {

@@ -10,7 +10,7 @@ use skep_proto::spec::{RestartCondition, STACK_LABEL};
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
-use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Version, Versions};
+use crate::state::stacks::{Phase, Release, ReleaseSpec, StackRecord, Version, Versions, origin};
 use crate::state::{Change, State};
 
 /// Fewer than the revisions of a service, so that those can include the one of each release.
@@ -119,24 +119,11 @@ pub(super) fn baseline(first: &Release) -> Release {
     }
 }
 
-/// Returns the last removal of a stack, while one of its volumes exists. Only its record says whose they are.
-pub(super) fn removal_with_volumes<'a>(state: &'a State, stack: &str) -> Option<&'a Release> {
-    let mut releases = state.releases(stack).iter();
-    let last = releases.rfind(|release| release.is_removal() && release.submitted)?;
-    let mut names = last.volumes.keys();
-    names
-        .any(|name| state.volume_with_former(name).next().is_some())
-        .then_some(last)
-}
-
 /// Returns the deletions that are due when a release ends.
 pub(super) fn trim(state: &State, ended: &Release) -> Vec<Change> {
     let all = state.releases(&ended.spec.stack);
-    let needed_removal = removal_with_volumes(state, &ended.spec.stack).map(|removal| removal.id);
     let is_read = |release: &&Arc<Release>| {
-        release.phase == Phase::Unchanged
-            && ended.renewed.since(release.renewed) > RESULT_KEPT
-            && Some(release.id) != needed_removal
+        release.phase == Phase::Unchanged && ended.renewed.since(release.renewed) > RESULT_KEPT
     };
     let mut deletions = Vec::from_iter(all.iter().filter(is_read).map(|release| delete(release)));
     if ended.number == 0 {
@@ -147,12 +134,16 @@ pub(super) fn trim(state: &State, ended: &Release) -> Vec<Change> {
     let successes = history
         .iter()
         .rev()
-        .filter(|release| release.phase == Phase::Succeeded);
+        .filter(|release| release.phase == Phase::Succeeded && release.spec.refreshes.is_none());
     let mut needed =
         BTreeSet::from_iter(successes.take(SUCCESSES_KEPT).map(|release| release.number));
     let queued = all.iter().filter(|release| release.phase == Phase::Queued);
     needed.extend(queued.filter_map(|release| release.spec.rollback_to));
     needed.insert(ended.number);
+    let mut afterwards = history.clone();
+    afterwards.retain(|release| release.number < ended.number);
+    afterwards.push(ended);
+    needed.extend(origin(&afterwards).map(|release| release.number));
 
     let surplus = history.len().saturating_sub(RELEASES_KEPT);
     let unneeded = history
@@ -171,7 +162,6 @@ pub(super) fn forget_removed(state: &State, now: ClusterTime) -> Vec<Change> {
                 .volumes_starting_with(format!("{stack}_"))
                 .next()
                 .is_some()
-            || removal_with_volumes(state, stack).is_some()
     };
     let is_old =
         |release: &Arc<Release>| !release.is_open() && now.since(release.renewed) > REMOVED_KEPT;

@@ -1,7 +1,7 @@
 //! The release that follows when a service has got the data of another: the migrations run, and the services that may use
 //! the data start again. Pure.
 //!
-//! It has no files, so its members are those of the release in force, and its specs are the current ones.
+//! It has no files, so its members and its specs are those of the release in force.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,8 +11,9 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 
 use super::{Failure, history};
-use crate::state::State;
+use crate::plan::version;
 use crate::state::stacks::{Member, Phase, Release, Staged};
+use crate::state::{State, take_newest};
 
 /// Returns the last release that has said which services a stack has, and how they depend on each other.
 pub(crate) fn in_force<'a>(state: &'a State, stack: &str) -> Option<&'a Release> {
@@ -52,10 +53,16 @@ pub(super) fn staged(
 
         let mut spec = ServiceSpec::clone(&service.spec);
         if starts_again(state, restored, member, service) {
-            spec.task.force = spec.task.force.wrapping_add(1);
             if member.is_migration {
+                let in_force = state.spec_in_force(service);
+                if *in_force != service.spec {
+                    spec = version::with_version(state, &spec, in_force);
+                }
+                // A rotation passes a migration by.
+                take_newest(state, &mut spec, None);
                 spec = spec.to_run_once();
             }
+            spec.task.force = service.spec.task.force.wrapping_add(1);
         }
         Ok(Arc::new(Staged {
             id: service.id,

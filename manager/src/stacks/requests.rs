@@ -1,6 +1,6 @@
 //! What the client of a release can ask for. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -66,7 +66,7 @@ pub(crate) fn check_size(state: &State, spec: &ReleaseSpec) -> Result<(), TooLar
 pub(crate) enum ClientStep<'a> {
     Renew,
     /// Starts the removal of a stack, with its [`Release::volumes`].
-    Remove(&'a BTreeMap<String, bool>),
+    Remove(&'a BTreeSet<String>),
     /// With the reason if the deploy has failed.
     Finish(&'a str),
 }

@@ -3,16 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use skep_proto::backup::is_bind;
-use skep_proto::glob;
 use skep_proto::ids::NodeId;
-use skep_proto::service::Service;
-use skep_proto::spec::{MountSource, STACK_LABEL};
 
-use super::{Pass, entry, history};
+use super::{Pass, entry};
 use crate::decision::Call;
 use crate::plan::standby;
 use crate::state::stacks::{Release, stack_of};
+use crate::state::volumes::declared::mounted;
 use crate::state::volumes::{Presence, Volume, is_wanted};
 use crate::state::{Entry, StandbyChange, StandbyPhase, State, VolumeOperation};
 
@@ -27,60 +24,23 @@ pub(crate) struct StackVolumes {
     pub shared: BTreeSet<String>,
 }
 
-/// Returns a name with `*` for each template, such as `{{.Task.Slot}}`.
-fn pattern(name: &str) -> String {
-    let parts = name
-        .split("{{")
-        .map(|part| part.split_once("}}").map_or(part, |(_, rest)| rest));
-    Vec::from_iter(parts).join("*")
-}
-
-/// Returns the pattern of each named volume of a service, with the stack that has declared it. An external one has none.
-fn mounted(service: &Service) -> impl Iterator<Item = (String, Option<&String>)> {
-    let mounts = service.spec.task.container.mounts.iter();
-    mounts.filter_map(|mount| match &mount.source {
-        MountSource::Volume(volume) => Some((
-            pattern(volume.name.as_ref()?),
-            volume.labels.get(STACK_LABEL),
-        )),
-        _ => None,
-    })
-}
-
-/// Returns the volumes of a stack's services, and those that its last removal has left.
+/// Returns the volumes of a stack's services, and those that its earlier services and versions have left.
 pub(crate) fn of(state: &State, stack: &str) -> StackVolumes {
-    let earlier = history::removal_with_volumes(state, stack).into_iter();
-    let mut names =
-        BTreeSet::from_iter(earlier.flat_map(|removal| removal.volumes.keys().cloned()));
-    let mut certain = BTreeSet::new();
-    let mut external = Vec::new();
+    let left = state
+        .all_volumes()
+        .filter(|(_, volume)| volume.left_by.values().any(|owner| owner == stack));
+    let mut names = BTreeSet::from_iter(left.map(|(name, _)| name.clone()));
+    let mut declared = BTreeSet::new();
     for service in state.stack_services(stack) {
-        let mut declared = Vec::new();
-        for (pattern, owner) in mounted(service) {
-            if owner.is_some_and(|owner| owner == stack) {
-                declared.push(pattern);
+        for (name, is_declared) in state.volumes_in_spec(service) {
+            if is_declared {
+                declared.insert(name);
             } else {
-                external.push(pattern);
+                names.remove(&name);
             }
         }
-
-        let tasks = state.tasks_of(service.id);
-        let used = tasks.flat_map(|task| state.volumes_of(task.id));
-        for name in used.chain(state.volumes_used_by(&service.spec.name)) {
-            let is_anonymous = state
-                .volume(name)
-                .is_some_and(|volume| volume.anonymous.is_some());
-            let is_declared = declared.iter().any(|pattern| glob::matches(pattern, name));
-            if is_anonymous {
-                certain.insert(name.clone());
-            } else if is_declared && !is_bind(name) {
-                names.insert(name.clone());
-            }
-        }
-        certain.extend(declared.into_iter().filter(|name| !name.contains('*')));
     }
-    names.retain(|name| !external.iter().any(|pattern| glob::matches(pattern, name)));
-    names.append(&mut certain);
+    names.append(&mut declared);
 
     // A template may stand for any name, so the records have to tell whether its service uses one.
     let others = state.services().filter(|other| {
@@ -102,7 +62,10 @@ fn has_other_user(state: &State, stack: &str, volume: &Volume) -> bool {
         Some(service) => stack_of(&service.spec).is_some_and(|own| own == stack),
         None => {
             let mut releases = state.releases(stack).iter();
-            releases.any(|release| release.services.contains_key(name))
+            match volume.left_by.get(name) {
+                Some(owner) => owner == stack,
+                None => releases.any(|release| release.services.contains_key(name)),
+            }
         }
     };
     // The job of `service run` or `--before-update` is in no release, and is named after its service.
@@ -186,7 +149,7 @@ impl Pass<'_> {
         }
         is_done.then(|| {
             let mut done = release.clone();
-            done.volumes.retain(|_, is_doomed| !*is_doomed);
+            done.volumes.clear();
             entry(done, Vec::new())
         })
     }

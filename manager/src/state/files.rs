@@ -12,7 +12,7 @@ use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
 use skep_proto::option::secret_env;
 use skep_proto::service::{Service, Update};
-use skep_proto::spec::TaskSpec;
+use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState};
 
 use super::State;
@@ -242,6 +242,21 @@ fn is_active(task: &Task) -> bool {
 fn rollback_spec(service: &Service) -> Option<&TaskSpec> {
     let from = service.unfinished()?.from;
     Some(&service.kept(from)?.spec.task)
+}
+
+/// Pins the references to one file, or to all, to the newest revision. Returns whether any changed.
+pub(crate) fn take_newest(state: &State, spec: &mut ServiceSpec, only: Option<FileId>) -> bool {
+    let mut behind = false;
+    let is_exact = state.variable_sources(&spec.task);
+    for (id, pinned) in pins(&mut spec.task).filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+        let newest = state.file(id).map(|file| file.newest());
+        let current = pinned.filter(|_| is_exact(id));
+        if current.or_else(|| state.resolved(id, *pinned)) != newest {
+            *pinned = newest;
+            behind = true;
+        }
+    }
+    behind
 }
 
 /// Like [`uses`], for changing the pinned revisions.

@@ -133,8 +133,8 @@ pub(crate) struct Release {
     pub removed: Vec<String>,
     /// The added services that its rollback has left, because they may have data.
     pub kept: Vec<String>,
-    /// Of a removal: the volumes that the stack had, each with whether it is to be deleted. No spec names them afterwards.
-    pub volumes: BTreeMap<String, bool>,
+    /// Of a removal: the volumes that are still to be deleted.
+    pub volumes: BTreeSet<String>,
     pub error: String,
     pub failure: Option<FailedRollout>,
 }
@@ -158,7 +158,7 @@ impl Release {
             restored: BTreeMap::new(),
             removed: Vec::new(),
             kept: Vec::new(),
-            volumes: BTreeMap::new(),
+            volumes: BTreeSet::new(),
             error: String::new(),
             failure: None,
         }
@@ -186,8 +186,7 @@ impl Release {
     /// Returns the volumes that a removal deletes, unless it has given up.
     pub fn doomed_volumes(&self) -> impl Iterator<Item = &String> {
         let is_deleting = self.is_active() && self.error.is_empty();
-        let volumes = self.volumes.iter();
-        volumes.filter_map(move |(name, is_doomed)| (is_deleting && *is_doomed).then_some(name))
+        self.volumes.iter().take_while(move |_| is_deleting)
     }
 
     pub fn member(&self, name: &str) -> Option<&Member> {
@@ -231,6 +230,22 @@ pub(super) struct StackTables {
     /// Those of a release go when its result is known.
     staged: OrdMap<(RequestId, u32), Arc<Staged>>,
     pub(super) grants: OrdMap<TokenId, Arc<Grant>>,
+}
+
+/// Returns the deploy whose files are in force after these releases, which are in the order of their numbers.
+pub(crate) fn origin<'a>(history: &[&'a Release]) -> Option<&'a Release> {
+    let mut newest = u64::MAX;
+    for release in history.iter().rev() {
+        let is_passed_over = release.number > newest
+            || release.phase == Phase::RolledBack
+            || release.spec.refreshes.is_some();
+        match release.spec.rollback_to {
+            _ if is_passed_over => {}
+            Some(number) => newest = number,
+            None => return Some(release),
+        }
+    }
+    None
 }
 
 /// A job that is derived from a service has only the labels of its container.
@@ -325,6 +340,33 @@ impl State {
         self.releases_of(service)
             .find_map(|release| release.member(&service.spec.name))
             .is_some_and(|member| member.is_migration)
+    }
+
+    /// Returns the spec that a service has in the release in force. A rollback leaves work that runs once at the version that
+    /// it undoes, and that version must not run again, here or in another stack.
+    pub(crate) fn spec_in_force<'a>(&self, service: &'a Service) -> &'a Arc<ServiceSpec> {
+        let mut history = Vec::from_iter(self.releases_of(service).map(Arc::as_ref));
+        history.sort_by_key(|release| release.number);
+        let released = origin(&history).and_then(|origin| {
+            let is_undone = history.iter().any(|later| {
+                later.number > origin.number
+                    && (later.phase == Phase::RolledBack || later.spec.rollback_to.is_some())
+            });
+            let version = origin.services.get(&service.spec.name)?;
+            let is_left = is_undone && version.id == service.id && version.runs_once;
+            service.kept(version.revision).filter(|_| is_left)
+        });
+        released.map_or(&service.spec, |revision| &revision.spec)
+    }
+
+    /// Whether a revision only starts a service again, because its stack has got the data of another.
+    pub(crate) fn follows_refresh(&self, service: &Service, revision: u64) -> bool {
+        let mut releases = self.releases_of(service);
+        releases.any(|release| {
+            let version = release.services.get(&service.spec.name);
+            release.spec.refreshes.is_some()
+                && version.is_some_and(|own| (own.id, own.revision) == (service.id, revision))
+        })
     }
 
     /// Returns the names of the services that depend on `service`, directly or not, in the files that are in force.

@@ -5,6 +5,7 @@
 //! `apply` derives them from the placement and status of tasks, the volume lists of nodes and the phases of moves, so
 //! a record is never behind the task that uses it. They exist once [`VolumeOperation::Enable`] is committed.
 
+pub(crate) mod declared;
 mod edit;
 mod nodes;
 mod operations;
@@ -81,6 +82,8 @@ pub struct Volume {
     /// The placed tasks that have not ended.
     pub(crate) mounts: BTreeMap<(VolumeUser, TaskId), Mount>,
     pub(crate) anonymous: Option<Anonymous>,
+    /// By service: the stack that had declared it, when that service was removed or got other mounts.
+    pub(crate) left_by: BTreeMap<String, String>,
 }
 
 /// What is known of an anonymous volume. No spec names it, so only its record ties it to its slot.

@@ -11,7 +11,7 @@ use crate::backups::calls::dumps;
 use crate::backups::catalog::{Listing, Snapshot};
 use crate::backups::{check, proof, restores, runs, switch};
 use crate::decision::BackupOutput;
-use crate::state::backups::{DumpStage, Edit, Phase, Saved, Settings};
+use crate::state::backups::{DumpStage, Edit, Phase, Saved, Script, ScriptStage, Settings};
 use crate::state::{BackupChange, Change, State, VolumeUser};
 
 /// What a node is asked to save.
@@ -59,6 +59,10 @@ pub struct NodeRestore {
     pub is_dump: bool,
     /// Whether the leader takes that dump for loaded.
     pub is_loaded: bool,
+    /// Whether a user's command has to change its copies first.
+    pub has_script: bool,
+    /// Whether the task for that command should run now.
+    pub runs_script: bool,
     /// The names of the volumes.
     pub volumes: Vec<String>,
 }
@@ -100,6 +104,7 @@ pub fn start_restore(
     service: &Service,
     (backup, capture): (String, &Capture),
     node: NodeId,
+    has_script: bool,
 ) -> Option<Change> {
     let snapshot = capture.snapshot(backup);
     let request = switch::Request {
@@ -111,7 +116,11 @@ pub fn start_restore(
         command: Vec::new(),
         start_timeout: Duration::from_secs(10),
     };
-    let restore = switch::plan(state, request, now).ok()?;
+    let mut restore = switch::plan(state, request, now).ok()?;
+    restore.script = has_script.then(|| Script {
+        command: vec!["scrub".to_owned()],
+        stage: ScriptStage::Due,
+    });
     Some(Edit::Restore(id, Some(Arc::new(restore))).into())
 }
 
@@ -188,6 +197,8 @@ pub fn restores(state: &State) -> impl Iterator<Item = (RequestId, NodeRestore)>
             is_drill: restore.is_drill,
             is_dump: restore.dump.is_some(),
             is_loaded: restore.dump == Some(DumpStage::Loaded),
+            has_script: restore.script.is_some(),
+            runs_script: restore.script_stage() == Some(ScriptStage::Running),
             volumes: restore.volumes().cloned().collect(),
         };
         (*id, restore)

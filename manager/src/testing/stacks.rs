@@ -10,7 +10,7 @@ use skep_proto::wire::{ReleaseMember, ReleasePhase};
 
 use crate::record::stacks::{read_member, write_phase};
 use crate::stacks::requests::{self, ClientStep};
-use crate::stacks::{history, rollback};
+use crate::stacks::{history, refresh, rollback};
 use crate::state::stacks::{ReleaseSpec, Staged};
 use crate::state::{Change, State};
 
@@ -49,6 +49,17 @@ impl ReleaseClient {
             atomic: false,
             refreshes: None,
             ..target.spec.clone()
+        };
+        Some(requests::queue(state, self.id, spec, now))
+    }
+
+    /// Queues the release that follows when `service` has got the data of another, if the stack has a release in force.
+    pub fn refresh(self, state: &State, service: &str, now: ClusterTime) -> Option<Vec<Change>> {
+        refresh::in_force(state, self.stack)?;
+        let spec = ReleaseSpec {
+            stack: self.stack.to_owned(),
+            refreshes: Some(service.to_owned()),
+            ..ReleaseSpec::default()
         };
         Some(requests::queue(state, self.id, spec, now))
     }

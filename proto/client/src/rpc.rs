@@ -217,7 +217,6 @@ methods! {
         TAG_IMAGE = Tag(wire::TagImageRequest) -> wire::TagImageAnswer;
         REMOVE_IMAGE = Remove(wire::RemoveImageRequest) -> wire::RemoveImageAnswer;
         PRUNE_IMAGES = Prune(wire::PruneImagesRequest) -> wire::PruneImagesAnswer;
-        IMAGE_DISK_USE = DiskUse(wire::DiskUseRequest) -> wire::DiskUseAnswer;
         SAVE_IMAGES = Save(wire::SaveImagesRequest) -> Streamed<wire::ArchiveChunk>;
         LOGIN = Login(wire::LoginRequest) -> wire::LoginAnswer;
     }

@@ -79,7 +79,7 @@ page=$(psql "$URL" -At -v ON_ERROR_STOP=1 -f /app/page.sql 2>&1) || printf 'Stat
 printf 'Content-Type: text/plain\r\n\r\n%s' "$page"
 "#;
 
-const SCRUB: &str = r#"/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1 -c \"alter role app_a password '\$(cat /run/secrets/db_password)'; update users set mail = 'nobody'\""#;
+const SCRUB: &str = r#"/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1 -c \"alter role app_a login password '\$(cat /run/secrets/db_password)'; update users set mail = 'nobody'\""#;
 
 struct Job(Site);
 
@@ -230,6 +230,9 @@ fn a_ci_job_refreshes_staging_promotes_it_and_removes_a_preview() {
         job.0.ok("token update staging --allow backups=prod_db");
         job.succeeds("staging", &format!("{REFRESH} -- sh -c \"{SCRUB}\""));
         assert_eq!(job.page("staging"), "v2|nobody|-");
+        let former = "$(skep volume ls --cluster -q | grep outdated)";
+        let removal = format!("skep volume rm --node node-1 {former}");
+        job.ends("staging", &removal, 0, "staging_rows.outdated-");
         job.ends("staging", "skep stack history staging", 0, "in staging_db");
         job.ends(
             "staging",
@@ -240,6 +243,9 @@ fn a_ci_job_refreshes_staging_promotes_it_and_removes_a_preview() {
         job.promote();
 
         job.deploy("pr-1", 3, &["mail"]);
+        job.0
+            .write("app/idle.yaml", "services: {idle: {image: skep/hello}}");
+        job.succeeds("pr-1", "skep stack deploy -q --prune -c idle.yaml pr-1");
         job.ends("pr-1", "skep stack rm --volumes pr-1", 0, "pr-1_rows");
     });
     assert_eq!(pages, ["v1|anna", "v2|anna|-"]);
@@ -276,10 +282,19 @@ fn a_refresh_needs_its_right_and_fails_unless_staging_works() {
     );
     let failing = format!("{REFRESH} --start-timeout 5s -- sh -c 'echo no luck; false'");
     job.ends("staging", &failing, 1, "no luck");
+    job.ends("staging", REFRESH, 15, "may hold the passwords of prod_db");
+    let as_admin = REFRESH.trim_start_matches("skep ");
+    let refused = job.0.cluster.skep_output(ON, as_admin);
+    assert!(refused.err.contains("--as-is"), "{refused:?}");
     assert_eq!(job.page("staging"), "v1|tester");
 
     // Without a command, the database has the password of production.
-    job.ends("staging", REFRESH, 11, "staging_migrate");
+    job.ends(
+        "staging",
+        &format!("{REFRESH} --as-is"),
+        11,
+        "staging_migrate",
+    );
 
     // A dump is loaded first, and the command then finds its data.
     let bin = "/usr/lib/postgresql/15/bin";
@@ -293,6 +308,69 @@ fn a_refresh_needs_its_right_and_fails_unless_staging_works() {
     job.succeeds("staging", &format!("{REFRESH} -- sh -c \"{SCRUB}\""));
     assert_eq!(job.page("staging"), "v1|nobody");
     assert_eq!(job.page("prod"), "v1|anna");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_refresh_fails_if_only_the_route_shows_the_wrong_password() {
+    let job = Job::launch();
+    job.0.ok("token update staging --allow backups=prod_db");
+
+    // Neither the migration nor the health check uses the database.
+    job.0.write(
+        "app/blind.yaml",
+        "services: {migrate: {command: [sh, -c, ':']}, web: {healthcheck: {test: ':', interval: 1s}}}",
+    );
+    let deploy = "skep stack deploy -q -c compose.yaml -c blind.yaml staging";
+    job.succeeds("staging", deploy);
+
+    // The second time, the tasks before it have failed too.
+    for _ in 0..2 {
+        let forgetful = format!("{REFRESH} -- sh -c :");
+        job.ends("staging", &forgetful, 11, "on the restored data");
+        assert!(
+            job.page("staging")
+                .contains("password authentication failed")
+        );
+    }
+    job.succeeds("staging", &format!("{REFRESH} -- sh -c \"{SCRUB}\""));
+    assert_eq!(job.page("staging"), "v1|nobody");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn neither_a_promotion_nor_a_refresh_runs_a_migration_that_staging_has_rolled_back() {
+    let job = Job::launch();
+    job.0.ok("token update staging --allow backups=prod_db");
+    job.deploy("staging", 2, &["mail", "undone"]);
+    job.succeeds("staging", "skep stack rollback -q staging");
+
+    job.promote();
+    job.succeeds("staging", &format!("{REFRESH} -- sh -c \"{SCRUB}\""));
+    for stack in ["prod", "staging"] {
+        let query = "echo 'select undone from users' | sql";
+        job.ends(stack, query, 3, "does not exist");
+    }
+
+    // Production changes a variable while staging is ahead, and keeps its images.
+    job.deploy("staging", 3, &["mail"]);
+    job.0.write(
+        "app/prod.yaml",
+        "services: {web: {environment: [A=1], build: {context: ., args: {B: '2'}}}}",
+    );
+    let deploy = "skep stack deploy -q -c compose.yaml -c prod.yaml prod";
+    job.ends("prod", &format!("{deploy} --plan"), 2, "~ service prod_web");
+    job.succeeds("prod", deploy);
+    job.ends("prod", &format!("{deploy} --plan"), 0, "");
+    assert_eq!(job.page("prod"), "v1|anna");
+    let deploy = &format!("{deploy} --images-from staging");
+    job.ends(
+        "prod",
+        deploy,
+        0,
+        "build.args and build.target have no effect",
+    );
+    assert_eq!(job.page("prod"), "v3|anna");
 }
 
 /// The recipe of the manual.
@@ -318,6 +396,16 @@ echo 'alter role {old} nologin password null' | sql"
     });
     assert_eq!(pages, ["v1|anna"]);
     assert_eq!(job.0.task("prod_db")["id"], database["id"]);
+
+    // A rotation runs no migration, so a refresh has to give that the new login.
+    job.0.ok("token update staging --allow backups=prod_db");
+    let script = format!(
+        "echo \"alter role app_b login password 'new'\" | sql
+printf 'postgres://app_b:new@db/postgres' >staging.url
+skep secret rotate --rolling staging_database_url staging.url
+{REFRESH} -- /usr/lib/postgresql/15/bin/psql -h /tmp -c \"alter role app_b login password 'new'; alter role app_a nologin\""
+    );
+    job.succeeds("staging", &script);
 
     let old = "skep exec prod_web psql postgres://app_a:prod-secret@db/postgres -c ''";
     job.ends("prod", old, 2, "password authentication failed");

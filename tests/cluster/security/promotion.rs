@@ -104,6 +104,15 @@ networks: {default: {ipam: {config: [{subnet: 10.77.0.0/24}]}}}\" >more.yml; as 
         "skep token update prod --allow 'build=web:latest' --allow 'port=8080' --allow 'setting=subnet'",
     );
 
+    let based = "echo \"services:
+  a: {build: {dockerfile_inline: FROM staging_web}, ports: ['8080:80'], networks: [proxy], secrets: [key]}
+networks: {proxy: {external: true}}
+secrets: {key: {external: true}}\" >more.yml; as prod stack deploy --build -c more.yml prod";
+    job.refuses(
+        based,
+        "skep token update prod --allow 'image=staging_web:latest' --allow 'network=proxy' --allow 'port=8080' --allow 'secret=key'",
+    );
+
     job.succeeds("skep-tested service create -d --name broken --constraint node.hostname==nowhere skep/hello");
     job.0.cluster.until("status has a problem", || {
         job.succeeds("skep-tested status || :").contains("broken")
@@ -125,4 +134,68 @@ networks: {default: {ipam: {config: [{subnet: 10.77.0.0/24}]}}}\" >more.yml; as 
         "This deletes volume staging_rows on node-1",
     );
     assert_eq!(job.succeeds("skep-tested volume ls -q"), "blog_rows\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_restart_follows_the_dependencies_and_refuses_what_it_would_not_restart() {
+    let job = Job::new();
+    job.succeeds(
+        "echo \"services:
+  api: {image: skep/hello, depends_on: [db], deploy: {replicas: 2, update_config: {monitor: 100ms}}}
+  db: {image: skep/hello, deploy: {update_config: {monitor: 100ms}}}\" >more.yml; as prod stack deploy -q -c more.yml prod",
+    );
+    let output = job.succeeds("as prod stack restart prod 2>&1");
+    assert!(
+        output.rfind("prod_db") < output.find("prod_api"),
+        "{output}"
+    );
+    assert!(output.contains("prod_db"), "{output}");
+
+    job.prints(
+        "name=$(skep-tested ps -q | head -c 4)
+skep-tested service create -q --name $name --init --env WHO=service localhost/box sleep 999
+skep-tested exec $name sh -c 'echo in the $WHO'",
+        "in the service",
+    );
+
+    job.succeeds("as prod service update -q --env-add V=2 --canary 1 prod_api");
+    for (command, advice) in [
+        ("restart prod_api", "skep rollout promote prod_api"),
+        ("stack restart prod", "skep rollout promote prod_api"),
+        ("restart staging_report", "skep job run staging_report"),
+        ("logs prod_api nosuch", "\"nosuch\""),
+    ] {
+        job.prints(&format!("! skep-tested {command} 2>&1"), advice);
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_plain_deploy_keeps_a_promoted_image_whose_name_has_been_built_again() {
+    let job = Job::new();
+    let deploy = "skep-tested stack deploy -q -c app/site.yml";
+    let script = format!(
+        "echo 'services: {{web: {{image: localhost/site, build: ., command: sleep 999, init: true, environment: [A=$A],
+  deploy: {{update_config: {{monitor: 100ms}}}}}}}}' >app/site.yml
+export A=1; {deploy} --build test; {deploy} --images-from test live
+echo 'ENV VERSION=2' >>app/Dockerfile; {deploy} --build test
+export A=2; {deploy} live; skep-tested exec live_web sh -c 'echo version $VERSION with $A'"
+    );
+    job.prints(&script, "version 1 with 2");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_stack_leaves_a_volume_that_it_has_adopted_by_name() {
+    let job = Job::new();
+    job.prints(
+        "skep-tested volume create handmade
+echo \"services: {db: {image: skep/hello, volumes: ['rows:/a', 'own:/b'], deploy: {update_config: {monitor: 100ms}}}}
+volumes: {rows: {name: handmade}, own: {}}\" >more.yml
+skep-tested stack deploy -q -c more.yml pr; skep-tested stack rm --volumes pr 2>&1",
+        "Volume handmade stays",
+    );
+    let left = job.succeeds("skep-tested volume ls -q");
+    assert_eq!(left, "handmade\nstaging_rows\n");
 }

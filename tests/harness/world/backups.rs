@@ -31,6 +31,8 @@ pub enum BackupBug {
     OverlooksDamage,
     /// A node reports a dump as loaded although its load command has failed.
     IgnoresFailedLoad,
+    /// A node reports the changes of a user's command as saved although they are lost.
+    LosesScript,
 }
 
 /// What happened in such a world, so that a test can tell that something did.
@@ -44,6 +46,8 @@ pub struct BackupSummary {
     pub checked: u64,
     /// Dumps that were loaded, and then put in place.
     pub loaded: u64,
+    /// Copies that a user's command has changed, and that were then put in place.
+    pub scripted: u64,
     /// Backups that have passed a scheduled drill.
     pub proven: usize,
 }
@@ -60,6 +64,8 @@ pub(super) struct Oracle {
     installed: BTreeSet<RequestId>,
     /// The restores whose dump has been loaded.
     loaded: BTreeSet<RequestId>,
+    /// The restores whose copies have the changes of their command.
+    scripted: BTreeSet<RequestId>,
     /// The task that has got the dump of each restore.
     loaders: BTreeMap<RequestId, TaskId>,
     /// The backups on whose data the task of a drill has run, and those that the managers have called proven.
@@ -186,6 +192,7 @@ impl Oracle {
         self.installed.insert(id);
         self.summary.installed += 1;
         self.summary.loaded += u64::from(restore.is_dump);
+        self.summary.scripted += u64::from(restore.has_script);
         done
     }
 }
@@ -299,6 +306,7 @@ impl World {
                         service,
                         (backup.to_string(), capture),
                         node,
+                        id.bits().is_multiple_of(3),
                     )
                 });
                 Vec::from_iter(start)
@@ -366,6 +374,9 @@ impl World {
                 let running = Vec::from_iter(self.machines.get(&restore.node)?.running());
                 return match call {
                     BackupCall::Fetch(_) => oracle.fetch(*id, &restore, disks, &running),
+                    BackupCall::Load(_, task) if restore.runs_script => {
+                        oracle.save_script(*id, disks, *task, &running)
+                    }
                     BackupCall::Load(_, task) => {
                         oracle.load(*id, &restore, *task, running.contains(task))
                     }

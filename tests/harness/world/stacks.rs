@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use skep_manager::state::{Change, Entry, State};
 use skep_manager::testing::stacks::ReleaseClient;
-use skep_proto::ids::RequestId;
+use skep_proto::ids::{RequestId, TaskId};
 use skep_proto::option::BACKUP;
 use skep_proto::service::Service;
 use skep_proto::spec::{FailureAction, Mode, STACK_LABEL, ServiceSpec, TaskSpec, UpdateOrder};
@@ -39,6 +39,8 @@ enum Kind {
     MigrationHasNoNode,
     WorkerCrashes,
     Rollback,
+    /// The leader queues it after a restore, and it has no client.
+    Refresh,
 }
 
 /// One CI job.
@@ -60,6 +62,8 @@ pub(super) struct Pipeline {
     /// The versions of the deploys that have succeeded, and were not rolled back since.
     versions: Vec<u64>,
     results: BTreeMap<ReleasePhase, u64>,
+    /// The tasks that existed when the turn of a refresh began.
+    before_refresh: BTreeSet<TaskId>,
 }
 
 /// Runs one such world, and returns how many releases have ended in each phase. Without `atomic`, the check has to fail.
@@ -170,6 +174,9 @@ impl Job {
         if self.kind == Kind::Rollback {
             return self.client.roll_back(state, now);
         }
+        if self.kind == Kind::Refresh {
+            return self.client.refresh(state, "db", now);
+        }
         let members = SERVICES
             .iter()
             .enumerate()
@@ -196,6 +203,9 @@ impl Job {
             entry.changes = self.begin(state, now)?;
             return Some(entry);
         };
+        if self.kind == Kind::Refresh {
+            return None;
+        }
         if self.is_cancelled && phase <= ReleasePhase::Applying {
             entry.changes.push(self.client.cancel(state, now)?);
         } else if let Some(submission) = self.submit(state, now) {
@@ -273,7 +283,22 @@ impl Pipeline {
             return Err("web has no task".to_owned());
         }
 
-        check_order(after, migration)?;
+        // A refresh repeats the migration of the version that runs.
+        let is_refreshing = |job: &Job| {
+            job.kind == Kind::Refresh && job.client.phase(after) > Some(ReleasePhase::Queued)
+        };
+        if !self.jobs.iter().any(is_refreshing) {
+            check_order(after, migration)?;
+        }
+        let begins_refresh = |job: &Job| {
+            is_refreshing(job) && job.client.phase(before) == Some(ReleasePhase::Queued)
+        };
+        if self.jobs.iter().any(begins_refresh) {
+            let tasks = after
+                .services()
+                .flat_map(|service| after.tasks_of(service.id));
+            self.before_refresh = tasks.map(|task| task.id).collect();
+        }
 
         let has_ended = |job: &Job| job.client.phase(after) >= Some(ReleasePhase::Succeeded);
         let Some(job) = self
@@ -295,6 +320,29 @@ impl Pipeline {
         self.check_versions(&job, after)
     }
 
+    /// Checks that the migration of the version in force has run since the refresh began, and that no task is older.
+    fn check_refresh(&self, state: &State) -> Check {
+        for service in state.services() {
+            let is_migration = service.spec.name == MIGRATION;
+            let wanted = if is_migration {
+                TaskState::Complete
+            } else {
+                TaskState::Running
+            };
+            let mut tasks = state.tasks_of(service.id);
+            let is_renewed = tasks.any(|task| {
+                task.status.state == wanted
+                    && !self.before_refresh.contains(&task.id)
+                    && self.versions.last() == Some(&version_of(&service.templates[&task.template]))
+            });
+            if !is_renewed {
+                let name = &service.spec.name;
+                return Err(format!("a refresh succeeds without a new task of {name}"));
+            }
+        }
+        Ok(())
+    }
+
     fn check_versions(&mut self, job: &Job, state: &State) -> Check {
         let phase = job.client.phase(state).unwrap_or_default();
         *self.results.entry(phase).or_default() += 1;
@@ -303,6 +351,8 @@ impl Pipeline {
                 self.versions.pop();
             }
             (ReleasePhase::Succeeded, Kind::Good) => self.versions.push(job.version),
+            (ReleasePhase::Succeeded, Kind::Refresh) => self.check_refresh(state)?,
+            (_, Kind::Refresh) => return Err(format!("{job:?} ends in {phase:?}")),
             (_, Kind::Good | Kind::Rollback) if job.killed_at == u64::MAX => {
                 return Err(format!("{job:?} ends in {phase:?}"));
             }
@@ -352,6 +402,8 @@ impl World {
             version: self.now,
             kind: if rolls_back {
                 Kind::Rollback
+            } else if client.id.bits().is_multiple_of(4) && self.pipeline.versions.len() > 1 {
+                Kind::Refresh
             } else {
                 kinds[self.rng.index(kinds.len())]
             },

@@ -56,3 +56,14 @@ pub(crate) struct NamingArgs {
     #[arg(long)]
     pub(crate) no_resolve: bool,
 }
+
+/// Arguments of `skep system df`.
+#[derive(Args, Debug)]
+pub(crate) struct DfArgs {
+    /// Show each image, container and volume.
+    #[arg(long, short)]
+    pub verbose: bool,
+    /// Output options.
+    #[command(flatten)]
+    pub list: ListArgs,
+}

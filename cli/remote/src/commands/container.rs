@@ -63,33 +63,52 @@ pub(crate) async fn run(client: &Client, command: ContainerCommand) -> anyhow::R
     }
 }
 
-/// Whether each reference names a service or a task, and no container of this node.
+/// Whether a reference names a service or a task, and none a container of this node.
 async fn are_in_cluster(client: &Client, references: &[String]) -> bool {
     if client.is_remote() {
         return true;
     }
 
     let client = client.once();
+    let mut is_known = false;
     for reference in references {
         let container = wire::InspectContainerRequest {
             reference: reference.clone(),
         };
         let found = client.call(rpc::INSPECT_CONTAINER, &container).await;
-        if !found.is_err_and(|error| error.code == Code::NotFound) {
-            return false;
+        if !found
+            .as_ref()
+            .is_err_and(|error| error.code == Code::NotFound)
+        {
+            // A name such as `db` may also be the start of an ID.
+            let container = found.ok().and_then(|found| found.container);
+            if container.is_some_and(|container| container.name == *reference)
+                || !is_service_name(&client, reference).await
+            {
+                return false;
+            }
         }
 
         let object = wire::GetRequest {
             reference: reference.clone(),
             ..Default::default()
         };
-        if client.call(rpc::GET_SERVICE, &object).await.is_err()
-            && client.call(rpc::GET_TASK, &object).await.is_err()
-        {
-            return false;
-        }
+        is_known = is_known
+            || client.call(rpc::GET_SERVICE, &object).await.is_ok()
+            || client.call(rpc::GET_TASK, &object).await.is_ok();
     }
-    true
+    is_known
+}
+
+/// It needs no quorum, because the commands for containers work without one.
+async fn is_service_name(client: &skep_client::Client, name: &str) -> bool {
+    let request = wire::GetRequest {
+        reference: name.to_owned(),
+        read: Some(wire::Read { stale: true }),
+    };
+    let entry = client.call(rpc::GET_SERVICE, &request).await.ok();
+    let spec = entry.and_then(|entry| entry.service?.spec);
+    spec.is_some_and(|spec| spec.name == name)
 }
 
 /// A container in a list.

@@ -7,7 +7,7 @@ pub(crate) mod machine;
 use std::process::ExitCode;
 
 use super::client::Client;
-use super::events;
+use super::{events, usage};
 use args::SystemCommand;
 
 /// Runs a `skep system` command.
@@ -18,7 +18,7 @@ pub(crate) async fn run(client: &Client, command: SystemCommand) -> anyhow::Resu
     match command {
         SystemCommand::Events(args) => events::run(client, args).await,
         SystemCommand::Info(args) => machine::about(client, args).await,
-        SystemCommand::Df(args) => machine::stored(client, args).await,
+        SystemCommand::Df(args) => usage::run(client, args).await,
         SystemCommand::DialStdio(args) => dial_stdio::run(client, args).await,
         SystemCommand::Prune(args) => machine::prune(client, args).await,
     }

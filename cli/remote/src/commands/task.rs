@@ -27,7 +27,7 @@ pub(crate) async fn run(client: &Client, command: TaskCommand) -> anyhow::Result
     match command {
         TaskCommand::Ls(args) => list(client, Default::default(), &args, Naming::Names).await,
         TaskCommand::Inspect(args) => inspect(client, args).await,
-        TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Tasks).await,
+        TaskCommand::Logs(args) => logs::run(client, args, logs::LogTarget::Services).await,
         TaskCommand::Exec(args) => exec::run(client, args, exec::ExecScope::Cluster).await,
         TaskCommand::Why(args) => why::run(client, args).await,
         TaskCommand::Debug(args) => debug::run(client, args).await,

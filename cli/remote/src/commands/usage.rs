@@ -1,4 +1,4 @@
-//! `skep system df --verbose`: the disk usage of each image, container and volume of this node.
+//! `skep system df`: the disk usage of the images, containers and volumes of this node.
 
 use std::process::ExitCode;
 
@@ -11,9 +11,87 @@ use skep_proto::wire;
 
 use super::client::Client;
 use super::rows::{ago, time};
-use crate::args::objects::ListArgs;
+use crate::args::objects::{DfArgs, ListArgs};
 use crate::output::size::decimal;
-use crate::output::{self, Column, Format};
+use crate::output::{self, Column, Format, ListLayout};
+
+/// The disk usage of one kind of object.
+#[derive(Serialize, Debug)]
+struct UsageRow {
+    kind: &'static str,
+    total: u32,
+    active: u32,
+    /// Bytes.
+    size: u64,
+    /// Bytes.
+    reclaimable: u64,
+}
+
+const COLUMNS: &[Column<UsageRow>] = &[
+    ("TYPE", |row, _| row.kind.to_owned()),
+    ("TOTAL", |row, _| row.total.to_string()),
+    ("ACTIVE", |row, _| row.active.to_string()),
+    ("SIZE", |row, _| decimal(row.size)),
+    ("RECLAIMABLE", |row, _| reclaimable(row)),
+];
+
+const FIELDS: &[Column<UsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
+
+fn reclaimable(row: &UsageRow) -> String {
+    let size = decimal(row.reclaimable);
+    let share = row.reclaimable.saturating_mul(100).checked_div(row.size);
+    match share {
+        Some(share) => format!("{size} ({share}%)"),
+        None => size,
+    }
+}
+
+/// Runs `skep system df`.
+///
+/// # Errors
+/// Returns an error to show to the user.
+pub(crate) async fn run(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
+    let stored = client.query(rpc::STORED).await?;
+    if args.verbose {
+        return show(client, &stored, &args.list).await;
+    }
+    let row = |kind, usage: Option<wire::Usage>| {
+        let usage = usage.unwrap_or_default();
+        UsageRow {
+            kind,
+            total: usage.total,
+            active: usage.active,
+            size: usage.bytes,
+            reclaimable: usage.reclaimable,
+        }
+    };
+    let mut rows = vec![
+        row("Images", stored.images),
+        row("Containers", stored.containers),
+        row("Local Volumes", stored.volumes),
+        row("Build Cache", stored.build_cache),
+    ];
+    // The other rows are of use without this one.
+    let staging = client
+        .query(rpc::GET_STAGING_USAGE)
+        .await
+        .unwrap_or_default();
+    if staging.copies > 0 {
+        rows.push(UsageRow {
+            kind: "Backup Staging",
+            total: staging.copies,
+            active: staging.copies,
+            size: staging.bytes,
+            reclaimable: 0,
+        });
+    }
+    let layout = ListLayout {
+        columns: COLUMNS,
+        fields: FIELDS,
+    };
+    output::list(&rows, layout, |row| row.kind, &args.list)?;
+    Ok(ExitCode::SUCCESS)
+}
 
 #[derive(Serialize, Debug)]
 struct ImageUsage {
@@ -70,7 +148,7 @@ const VOLUMES: &[Column<VolumeUsage>] = &[
 ///
 /// # Errors
 /// Returns an error to show to the user.
-pub(super) async fn show(
+async fn show(
     client: &Client,
     stored: &wire::StoredAnswer,
     args: &ListArgs,

@@ -6,7 +6,7 @@ use super::call::RejectReason;
 use super::origin::ImageOptions;
 use super::session::Session;
 use super::submission::Submission;
-use super::{cluster, turn};
+use super::{cluster, missing, turn};
 use crate::rollout::RolloutResult;
 use crate::stack::desired::DesiredStack;
 use crate::stack::plan::{ExistingObjects, Plan, plan};
@@ -59,7 +59,11 @@ impl Draft {
             .as_ref()
             .is_err_and(|error| error.downcast_ref() == Some(&RejectReason::Denied));
         let plan = if !is_for_deploy_token {
-            whole_plan(session, desired, &present?, prunes_first).await?
+            let present = present?;
+            if let Some(text) = missing::lacking_rights(session, desired, &present, images).await {
+                return Err(RolloutResult::Refused(text).into());
+            }
+            whole_plan(session, desired, &present, prunes_first).await?
         } else if prunes_first {
             return Err(RolloutResult::Refused(PRUNE_DENIED.to_owned()).into());
         } else {

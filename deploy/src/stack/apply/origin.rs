@@ -29,6 +29,8 @@ pub struct ImageOptions<'a> {
     pub unbuilt: &'a [String],
     /// The builds whose names and networks a dry run checks against the token.
     pub builds: &'a [ServiceBuild],
+    /// The images that those builds read.
+    pub bases: &'a [String],
     /// The stack whose images the services have taken.
     pub source: Option<&'a str>,
 }

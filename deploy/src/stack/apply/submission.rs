@@ -29,7 +29,7 @@ enum Source {
 
 /// The messages for a plan.
 pub(super) struct Submission {
-    start: wire::PlannedStack,
+    pub start: wire::PlannedStack,
     parts: Vec<(Source, Change)>,
 }
 
@@ -54,6 +54,7 @@ impl Submission {
                 .filter_map(|build| build.network.clone())
                 .filter(|name| !["", "default", "bridge", "none"].contains(&name.as_str()))
                 .collect(),
+            build_bases: images.bases.to_vec(),
             ..Default::default()
         };
         let mut parts = Vec::new();
@@ -158,6 +159,14 @@ impl Submission {
             |(source, _)| !matches!(source, Source::File(position) if plan.files[*position].same),
         );
         Ok(())
+    }
+
+    /// Has the leader try the changes. Returns its reason if it refuses the whole stack, as it does for the token's rights.
+    pub async fn refusal_of_stack(&self, session: Session<'_>) -> Option<String> {
+        let messages = self.messages();
+        let response = session.client.upload_all(rpc::CHECK_CHANGES, &messages);
+        let refusal = response.await.ok()?.refusal?;
+        (refusal.index == 0).then_some(refusal.reason)
     }
 
     /// Hands the changes to the leader, which carries them out as the release `id`.

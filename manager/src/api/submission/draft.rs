@@ -69,13 +69,7 @@ fn lacking_rights(state: &State, submission: &Submission) -> Result<Lacking, Ref
         networks.push(spec);
     }
     Access::current(state)
-        .and_then(|access| {
-            access.lacking_beside_specs(
-                networks,
-                &submission.build_tags,
-                &submission.build_networks,
-            )
-        })
+        .and_then(|access| access.lacking_beside_specs(networks, &submission.uses))
         .map_err(Refusal::at(0))
 }
 

@@ -12,6 +12,7 @@ use skep_proto::wire::planned_change::Change;
 use skep_proto::wire::{self, WireError};
 use tonic::{Status, Streaming};
 
+use crate::access::PlannedUses;
 use crate::api::images::{ImageOptions, image_options};
 use crate::api::rpc::spec;
 use crate::rpc::{errors, limits};
@@ -25,8 +26,7 @@ pub(super) struct Submission {
     pub references: BTreeSet<String>,
     /// The stack whose images are taken as they are, if any.
     pub images_from: String,
-    pub build_tags: Vec<String>,
-    pub build_networks: Vec<String>,
+    pub uses: PlannedUses,
     pub removals: Vec<(u32, ServiceId)>,
     pub networks: Vec<(u32, NetworkId, NetworkSpec)>,
     pub files: Vec<WantedFile>,
@@ -69,8 +69,14 @@ impl Submission {
             stack: start.stack,
             release: start.release,
             images_from: start.images_from,
-            build_tags: start.build_tags,
-            build_networks: start.build_networks,
+            uses: PlannedUses {
+                build_tags: start.build_tags,
+                build_networks: start.build_networks,
+                build_bases: start.build_bases,
+                missing_networks: start.missing_networks,
+                missing_secrets: start.missing_secrets,
+                missing_configs: start.missing_configs,
+            },
             references: BTreeSet::from_iter(start.references),
             ..Self::default()
         };

@@ -24,7 +24,7 @@ use crate::rpc::{errors, limits};
 use crate::stacks::forward::{self, Conflict};
 use crate::stacks::migrations;
 use crate::state::stacks::Staged;
-use crate::state::{Change, State, uses};
+use crate::state::{Change, State, take_newest, uses};
 
 /// The number of images that are resolved at a time.
 const CONCURRENCY: usize = 8;
@@ -209,9 +209,11 @@ impl Control {
 fn take_resolved(state: &State, source: &str, wanted: &mut [WantedService]) -> Result<(), Status> {
     validate::name("--images-from", source).map_err(|error| errors::invalid(&error))?;
     Access::current(state)?.check_releases(source)?;
+    let running = state.stack_services(source);
+    let running = Vec::from_iter(running.map(|other| &state.spec_in_force(other).task));
     for service in wanted {
         let task = &mut service.spec.task;
-        let mut others = state.stack_services(source).map(|other| &other.spec.task);
+        let mut others = running.iter();
         if let Some(other) = others.find(|other| other.container.image == task.container.image) {
             task.platforms.clone_from(&other.platforms);
             service.image.keep_platforms = true;
@@ -265,7 +267,7 @@ fn plan_migrations(state: &State, candidates: &mut [Candidate]) {
             if candidate.runs_again || unchanged.is_none() {
                 *spec = spec.to_run_once();
                 if !candidate.wanted.keeps_files {
-                    files::take_newest(state, spec, None);
+                    take_newest(state, spec, None);
                 }
             }
         }
@@ -316,7 +318,7 @@ impl Draft {
         files::pin(&self.state, spec, before)?;
         if (candidate.is_edited || is_rotated) && !candidate.wanted.keeps_files {
             let before = spec.task.clone();
-            files::take_newest(&self.state, spec, None);
+            take_newest(&self.state, spec, None);
 
             // After a failed release, the newest revision has the content that the tasks have.
             let contents = |task| {
@@ -392,7 +394,7 @@ impl Draft {
             let mut cause = None;
             for (file, _) in uses(&old.spec.task) {
                 if self.rotated.contains_key(&file)
-                    && files::take_newest(&self.state, &mut spec, Some(file))
+                    && take_newest(&self.state, &mut spec, Some(file))
                 {
                     cause = self.rotated.get(&file).zip(self.state.file(file));
                 }

@@ -1,7 +1,5 @@
 //! The removal of a stack's volumes, and the release that follows a restore.
 
-use std::collections::BTreeMap;
-
 use skep_proto::mount::mount;
 use skep_proto::node::NodeState;
 
@@ -40,9 +38,9 @@ fn remove(world: &mut World, deletes: bool) -> RequestId {
         ..ReleaseSpec::default()
     };
     let id = start(world, removal);
-    let names = volumes::of(&world.state, STACK).own.into_iter();
-    let recorded = BTreeMap::from_iter(names.map(|name| (name, deletes)));
-    step(world, id, ClientStep::Remove(&recorded));
+    let mut doomed = volumes::of(&world.state, STACK).own;
+    doomed.retain(|_| deletes);
+    step(world, id, ClientStep::Remove(&doomed));
     world.run(20);
     assert_eq!(world.state.reloaded(), world.state);
     id
@@ -84,18 +82,39 @@ fn a_stack_owns_the_volumes_that_it_has_declared_and_used_alone() {
     assert_eq!(Vec::from_iter(found.own), ["rows", "slot-1"]);
     assert_eq!(Vec::from_iter(found.shared), ["lent"]);
 
-    // Only the record of the removal names them from here on, however old it is.
+    // The volumes outlast the history.
     remove(&mut world, false);
     assert!(serve_deletions(&mut world, &Ok(Output::Nothing)).is_empty());
     let later = world.facts.now.after(Duration::from_secs(100 * 3600));
-    assert!(history::forget_removed(&world.state, later).is_empty());
+    world.apply(Entry::new(history::forget_removed(&world.state, later)));
+    assert!(world.state.releases(STACK).is_empty());
     assert_eq!(
         Vec::from_iter(volumes::of(&world.state, STACK).own),
         ["rows", "slot-1"]
     );
+}
 
-    list(&mut world, &[]);
-    assert!(!history::forget_removed(&world.state, later).is_empty());
+#[test]
+fn a_stack_keeps_the_volumes_that_its_files_have_dropped_unless_they_became_external() {
+    let mut world = with_shop(mounting(&["dropped", "given", "rows"]));
+    list(&mut world, &["dropped", "given", "rows"]);
+    let own = |world: &World| Vec::from_iter(volumes::of(&world.state, STACK).own);
+
+    let mut staged = with_image(&world, "db", "works");
+    let mounts = &mut Arc::make_mut(&mut staged.spec).task.container.mounts;
+    mounts.remove(0);
+    mounts[0] = mount("source=given,target=/1").unwrap();
+    deploy_staged(&mut world, shop(), vec![staged]);
+    assert_eq!(own(&world), ["dropped", "rows"]);
+
+    let mut files = shop();
+    files.prune = true;
+    files.members.remove(0);
+    files.members[0].depends_on.clear();
+    deploy_staged(&mut world, files, Vec::new());
+    assert!(world.state.service_named("db").is_none());
+    assert_eq!(own(&world), ["dropped", "rows"]);
+    assert_eq!(world.state.reloaded(), world.state);
 }
 
 #[test]
@@ -160,6 +179,53 @@ fn a_volume_that_stays_fails_the_removal_and_is_found_by_the_next() {
     }
 }
 
+/// Deploys a migration that `web` waits for.
+fn deploy_migration(world: &mut World, image: &str, atomic: bool) -> Release {
+    let mut files = ReleaseSpec { atomic, ..shop() };
+    let mut migration = files.members[1].clone();
+    (migration.name, migration.is_migration) = ("migrate".to_owned(), true);
+    files.members[1].depends_on[0].name = "migrate".to_owned();
+    files.members[1].depends_on[0].until = Until::Completed;
+    files.members.insert(1, migration);
+
+    let mut staged = with_image(world, "migrate", image);
+    staged.spec = Arc::new(staged.spec.to_run_once());
+    deploy_staged(world, files, vec![staged])
+}
+
+fn refresh(world: &mut World) -> RequestId {
+    let refresh = ReleaseSpec {
+        stack: STACK.to_owned(),
+        refreshes: Some("db".to_owned()),
+        ..ReleaseSpec::default()
+    };
+    let id = start(world, refresh);
+    assert_eq!(world.state.reloaded(), world.state);
+    world.run(120);
+    id
+}
+
+#[test]
+fn the_migration_of_a_release_that_was_rolled_back_is_not_in_force() {
+    let mut world = with_shop(mounting(&["rows"]));
+    deploy_migration(&mut world, "exits", true);
+    let failed = deploy_migration(&mut world, "crashes", true);
+    assert_eq!(failed.phase, Phase::RolledBack);
+    assert_eq!(image(&world, "migrate"), "crashes");
+
+    let service = world.service("migrate");
+    let in_force = world.state.spec_in_force(&service);
+    assert_eq!(in_force.task.container.image.name, "exits");
+
+    // Refreshes push no deploy out of the history that a rollback needs.
+    for _ in 0..12 {
+        let id = refresh(&mut world);
+        assert_eq!(release(&world, id).phase, Phase::Succeeded);
+        assert_eq!(image(&world, "migrate"), "exits");
+    }
+    assert!(rollback::target(&world.state, STACK, 0).is_ok());
+}
+
 #[test]
 fn a_refresh_runs_the_migration_restarts_the_users_of_the_data_and_needs_no_client() {
     for (image, expected, web_restarts) in [
@@ -167,31 +233,8 @@ fn a_refresh_runs_the_migration_restarts_the_users_of_the_data_and_needs_no_clie
         ("crashes", Phase::Failed, 0),
     ] {
         let mut world = with_shop(mounting(&["rows"]));
-        let mut files = shop();
-        let mut migration = files.members[1].clone();
-        (migration.name, migration.is_migration) = ("migrate".to_owned(), true);
-        files.members[1].depends_on[0].name = "migrate".to_owned();
-        files.members[1].depends_on[0].until = Until::Completed;
-        files.members.insert(1, migration);
-        let mut staged = with_image(&world, "migrate", image);
-        staged.spec = Arc::new(staged.spec.to_run_once());
-        deploy_staged(
-            &mut world,
-            ReleaseSpec {
-                atomic: false,
-                ..files
-            },
-            vec![staged],
-        );
-
-        let refresh = ReleaseSpec {
-            stack: STACK.to_owned(),
-            refreshes: Some("db".to_owned()),
-            ..ReleaseSpec::default()
-        };
-        let id = start(&mut world, refresh);
-        assert_eq!(world.state.reloaded(), world.state);
-        world.run(120);
+        deploy_migration(&mut world, image, false);
+        let id = refresh(&mut world);
 
         assert_eq!(release(&world, id).phase, expected);
         let restarts = ["db", "migrate", "web"].map(|name| world.service(name).spec.task.force);

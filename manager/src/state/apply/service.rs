@@ -33,6 +33,9 @@ impl State {
             .iter()
             .map(|(network, vip)| (*network, *vip))
             .collect();
+        if let Some(old) = &old {
+            self.note_left_volumes(old, Some(&new));
+        }
         self.index_service(new.id, Some(Arc::new(new)));
         for (network, vip) in given {
             if old.as_ref().and_then(|old| old.vips.get(&network)) != Some(&vip) {
@@ -209,6 +212,7 @@ impl State {
                 user,
             });
         }
+        self.note_left_volumes(&service, None);
         self.index_service(id, None);
         self.update_conditions.remove(&id);
         self.forget_lost_users();

@@ -1,4 +1,4 @@
-//! The temporary copies and services in the worlds of backups: those that load dumps, and those of scheduled drills.
+//! The temporary copies and services in the worlds of backups: those that load dumps or run a command, and those of scheduled drills.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -120,6 +120,24 @@ impl Oracle {
         Some(Ok(Output::Backup(BackupOutput::Done)))
     }
 
+    /// A task has the command's changes only while it runs on the new copies.
+    pub(super) fn save_script(
+        &mut self,
+        id: RequestId,
+        disks: &Disks,
+        task: TaskId,
+        running: &[TaskId],
+    ) -> Response {
+        let is_broken = id.bits().is_multiple_of(4);
+        if !is_broken && running.contains(&task) && is_used(id, disks, &[task]) {
+            self.scripted.insert(id);
+        }
+        if !self.scripted.contains(&id) && self.bug != Some(BackupBug::LosesScript) {
+            return failure(ErrorKind::Refused, "the task has not saved its data");
+        }
+        Some(Ok(Output::Backup(BackupOutput::Done)))
+    }
+
     pub(super) fn inspect_drill(
         &mut self,
         id: RequestId,
@@ -154,6 +172,9 @@ impl Oracle {
             if needs_data && !self.loaded.contains(&id) {
                 return Err(format!("restore {id} goes on without its dump"));
             }
+            if restore.has_script && restore.is_switching && !self.scripted.contains(&id) {
+                return Err(format!("restore {id} goes on without its command"));
+            }
             if restore.is_drill && restore.is_switching {
                 return Err(format!("drill {id} replaces live data"));
             }
@@ -171,7 +192,7 @@ impl Oracle {
 }
 
 impl World {
-    /// 33: only a loaded dump is restored, and a backup is proven only by a task on its copy.
+    /// 33: only a loaded dump is restored, only after its command, and a backup is proven only by a task on its copy.
     pub(in crate::world) fn check_proofs(&mut self, state: &State) {
         if let Some(oracle) = &mut self.backups {
             let check = oracle.check_evidence(state).and(spare_live_data(state));

@@ -155,6 +155,9 @@ pub(crate) struct RestoreArgs {
     /// Show the backup, its age and the node, and change nothing.
     #[arg(long, alias = "dry-run")]
     pub(crate) plan: bool,
+    /// Take the data of another service without a command, although it may hold that service's passwords.
+    #[arg(long, requires = "from", conflicts_with = "command")]
+    pub(crate) as_is: bool,
     /// Stop the service's restore drills, and its restores that are still downloading.
     #[arg(long, conflicts_with_all = ["node", "backup", "from", "start_timeout", "plan", "command"])]
     pub(crate) cancel: bool,

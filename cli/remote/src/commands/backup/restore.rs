@@ -52,11 +52,13 @@ struct Plan {
     refreshed_stack: String,
 }
 
+/// A drill has a command, which may be empty.
 fn dry_run(args: &TargetArgs, command: Option<Vec<String>>) -> wire::StartRestoreRequest {
     wire::StartRestoreRequest {
         // It is also the ID of the restore.
         request: request_id(),
         service: args.service.clone(),
+        node: args.node.clone().unwrap_or_default(),
         from: args.from.clone().unwrap_or_default(),
         backup: args.backup.clone().unwrap_or_default(),
         dry_run: true,
@@ -94,18 +96,9 @@ impl Plan {
         })
     }
 
-    /// Has the leader choose the backup and the node, and prints them. A drill has a command, which may be empty.
-    async fn new(
-        client: &Client,
-        args: TargetArgs,
-        command: Option<Vec<String>>,
-        script: Vec<String>,
-    ) -> anyhow::Result<Self> {
-        let mut request = wire::StartRestoreRequest {
-            node: node_lookup::reference(client, args.node.as_deref().unwrap_or_default()).await?,
-            script,
-            ..dry_run(&args, command)
-        };
+    /// Has the leader choose the backup and the node for a dry run, and prints them.
+    async fn new(client: &Client, mut request: wire::StartRestoreRequest) -> anyhow::Result<Self> {
+        request.node = node_lookup::reference(client, &request.node).await?;
         let planned = client.call(rpc::START_RESTORE, &request).await?;
         ensure!(
             planned.runs_script || request.script.is_empty(),
@@ -245,7 +238,12 @@ pub(super) async fn service(client: &Client, args: RestoreArgs) -> anyhow::Resul
         return Ok(ExitCode::SUCCESS);
     }
 
-    let plan = Plan::new(client, args.target, None, args.command).await?;
+    let request = wire::StartRestoreRequest {
+        script: args.command,
+        as_is: args.as_is,
+        ..dry_run(&args.target, None)
+    };
+    let plan = Plan::new(client, request).await?;
     if args.plan {
         return Ok(ExitCode::SUCCESS);
     }
@@ -285,7 +283,7 @@ pub(in crate::commands) async fn drill(
         let plan = if args.standby {
             Plan::of_standby(client, args).await?
         } else {
-            Plan::new(client, args.target, Some(args.command), Vec::new()).await?
+            Plan::new(client, dry_run(&args.target, Some(args.command))).await?
         };
         plan.start(client).await.map(|()| plan)
     };

@@ -117,18 +117,19 @@ pub struct MeasureArgs {
     /// Count a request as lost after this time.
     #[arg(long, value_name = "DURATION", value_parser = read::duration, default_value = "2s")]
     pub probe_timeout: Duration,
+    #[command(flatten)]
+    pub(crate) output: OutputArgs,
+}
+
+/// Where the report of a drill goes.
+#[derive(Args, Debug, Clone)]
+pub(crate) struct OutputArgs {
     /// Report format.
-    #[arg(
-        long = "format",
-        alias = "output",
-        value_enum,
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub output: ReportFormat,
+    #[arg(long, alias = "output", value_enum, default_value = "text")]
+    pub(crate) format: ReportFormat,
     /// Also write the report to an HTML or JSON file.
     #[arg(long, value_name = "FILE.html|FILE.json")]
-    pub report: Option<PathBuf>,
+    pub(crate) report: Option<PathBuf>,
 }
 
 /// The output format of a report.
@@ -249,15 +250,8 @@ pub(crate) struct PlanArgs {
     /// Disk fill options.
     #[command(flatten)]
     pub fill: FillArgs,
-    /// Output format.
-    #[arg(
-        long = "format",
-        alias = "output",
-        value_enum,
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub output: ReportFormat,
+    #[command(flatten)]
+    pub measure: MeasureArgs,
 }
 
 /// Arguments of `skep drill game-day`.
@@ -271,18 +265,8 @@ pub(crate) struct GameDayArgs {
     /// Continue after a step fails or is refused.
     #[arg(long)]
     pub keep_going: bool,
-    /// Report format.
-    #[arg(
-        long = "format",
-        alias = "output",
-        value_enum,
-        value_name = "FORMAT",
-        default_value = "text"
-    )]
-    pub output: ReportFormat,
-    /// Also write the report to an HTML or JSON file.
-    #[arg(long, value_name = "FILE.html|FILE.json")]
-    pub report: Option<PathBuf>,
+    #[command(flatten)]
+    pub output: OutputArgs,
 }
 
 /// Kinds of drills.

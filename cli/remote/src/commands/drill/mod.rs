@@ -17,7 +17,7 @@ use skep_proto::drill::{DrillKind, Fill};
 
 use super::client::Client;
 use crate::output;
-use args::{DrillCommand, MeasureArgs, PlanArgs, ReportFormat, StopArgs};
+use args::{DrillCommand, MeasureArgs, ReportFormat, StopArgs};
 use report_file::{writable, write_report};
 
 /// Runs a `skep drill` command.
@@ -36,7 +36,13 @@ pub(crate) async fn run(client: &Client, command: DrillCommand) -> anyhow::Resul
         }
         DrillCommand::Leader(args) => (DrillKind::Leader, None, args.lasts, args.measure),
         DrillCommand::GameDay(args) => return game_day::run(client, args).await,
-        DrillCommand::Plan(args) => return plan(client, args).await,
+        DrillCommand::Plan(mut args) => {
+            let kind = DrillKind::from(args.kind);
+            args.measure.plan = true;
+            fill = (kind == DrillKind::Disk).then(|| args.fill.into());
+            let lasts = if kind.lasts() { args.lasts } else { instant };
+            (kind, args.target, lasts, args.measure)
+        }
         DrillCommand::Ls(args) => return show::ls(client, args).await,
         DrillCommand::Inspect(args) => return show::inspect(client, args).await,
         DrillCommand::Stop(args) => return stop(client, args).await,
@@ -59,7 +65,7 @@ pub(crate) async fn run(client: &Client, command: DrillCommand) -> anyhow::Resul
             fill,
             max_recovery: Duration::ZERO,
         };
-        return show_plan(client, params, measure.output).await;
+        return show_plan(client, params, measure.output.format).await;
     }
     measure_drill(client, kind, target, (lasts, fill), measure).await
 }
@@ -71,7 +77,7 @@ async fn measure_drill(
     (lasts, fill): (Duration, Option<Fill>),
     measure: MeasureArgs,
 ) -> anyhow::Result<ExitCode> {
-    let (page, form) = (measure.report.clone(), measure.output);
+    let (page, form) = (measure.output.report.clone(), measure.output.format);
     if let Some(file) = &page {
         writable(file)?;
     }
@@ -100,21 +106,6 @@ async fn measure_drill(
 fn report_error(error: &anyhow::Error) -> ExitCode {
     output::error(error);
     ExitCode::from(result_of_error(error).code())
-}
-
-async fn plan(client: &Client, args: PlanArgs) -> anyhow::Result<ExitCode> {
-    let kind = DrillKind::from(args.kind);
-    let params = DrillParams {
-        kind,
-        target: args.target.as_deref(),
-        lasts: match kind.lasts() {
-            true => args.lasts,
-            false => Duration::ZERO,
-        },
-        fill: (kind == DrillKind::Disk).then(|| args.fill.into()),
-        max_recovery: Duration::ZERO,
-    };
-    show_plan(client, params, args.output).await
 }
 
 async fn show_plan(

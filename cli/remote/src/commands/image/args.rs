@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use crate::args::objects::{InspectArgs, ListArgs, PruneOptions};
+use crate::args::objects::{DfArgs, InspectArgs, ListArgs, PruneOptions};
 
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
@@ -30,7 +30,7 @@ pub(crate) enum ImageCommand {
     Rm(RmArgs),
     /// Remove unused images from this node.
     Prune(PruneArgs),
-    /// Show the disk usage of this node's images.
+    /// Alias for system df.
     #[command(hide = true)]
     Df(DfArgs),
     /// Save images of this node to an archive.
@@ -126,14 +126,6 @@ pub(crate) struct PruneArgs {
     /// Filter and confirmation.
     #[command(flatten)]
     pub prune: PruneOptions,
-}
-
-/// Arguments of `skep image df`.
-#[derive(Args, Debug)]
-pub(crate) struct DfArgs {
-    /// Output options.
-    #[command(flatten)]
-    pub list: ListArgs,
 }
 
 /// Arguments of `skep image save`.

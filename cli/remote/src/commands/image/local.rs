@@ -1,4 +1,4 @@
-//! `skep image inspect|history|tag|rm|prune|df`: images of this node.
+//! `skep image inspect|history|tag|rm|prune`: images of this node.
 
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -10,7 +10,7 @@ use skep_client::rpc;
 use skep_proto::wire;
 use skep_proto::wire::RemoveImageAnswer;
 
-use super::args::{DfArgs, HistoryArgs, PruneArgs, RmArgs, TagArgs};
+use super::args::{HistoryArgs, PruneArgs, RmArgs, TagArgs};
 use crate::args::Format;
 use crate::args::objects::{InspectArgs, PruneOptions};
 use crate::commands::client::{Client, show_warnings};
@@ -180,43 +180,6 @@ pub fn confirm(prompt: &str) -> anyhow::Result<bool> {
     let mut line = String::new();
     stdin.read_line(&mut line)?;
     Ok(matches!(line.trim(), "y" | "Y" | "yes"))
-}
-
-/// The disk usage of images.
-#[derive(Serialize, Debug)]
-struct DiskUsageRow {
-    kind: &'static str,
-    total: u64,
-    active: u64,
-    size: u64,
-    reclaimable: u64,
-}
-
-const USES: &[Column<DiskUsageRow>] = &[
-    ("TYPE", |row, _| row.kind.to_owned()),
-    ("TOTAL", |row, _| row.total.to_string()),
-    ("ACTIVE", |row, _| row.active.to_string()),
-    ("SIZE", |row, _| size(row.size)),
-    ("RECLAIMABLE", |row, _| size(row.reclaimable)),
-];
-
-const USE_FIELDS: &[Column<DiskUsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
-
-pub(super) async fn df(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let used = client.query(rpc::IMAGE_DISK_USE).await?;
-    let row = DiskUsageRow {
-        kind: "Images",
-        total: used.images,
-        active: used.active,
-        size: used.bytes,
-        reclaimable: used.reclaimable,
-    };
-    let layout = ListLayout {
-        columns: USES,
-        fields: USE_FIELDS,
-    };
-    output::list(&[row], layout, |row| row.kind, &args.list)?;
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Formats a size in decimal units, as Docker's lists do.

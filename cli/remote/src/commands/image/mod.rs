@@ -22,6 +22,7 @@ use crate::commands::archive;
 use crate::commands::build::{self, args::BuilderCommand};
 use crate::commands::client::{Client, show_warnings};
 use crate::commands::rows::{ago, stamp};
+use crate::commands::usage;
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
 use local::id;
@@ -40,7 +41,7 @@ pub(crate) async fn run(client: &Client, command: ImageCommand) -> anyhow::Resul
         ImageCommand::Tag(args) => local::tag(client, args).await,
         ImageCommand::Rm(args) => local::rm(client, args).await,
         ImageCommand::Prune(args) => local::prune(client, args).await,
-        ImageCommand::Df(args) => local::df(client, args).await,
+        ImageCommand::Df(args) => usage::run(client, args).await,
         ImageCommand::Save(args) => save::run(client, args).await,
         ImageCommand::Load(args) => load(client, args).await,
         ImageCommand::Import(args) => import(client, args).await,

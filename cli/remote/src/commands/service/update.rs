@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, anyhow, bail};
+use anyhow::{Context, anyhow, bail, ensure};
 use clap::{Args, FromArgMatches};
 use skep_client::rpc;
 use skep_deploy::query;
@@ -62,6 +62,19 @@ pub(in crate::commands) async fn restart(
     client: &Client,
     services: &[String],
 ) -> anyhow::Result<ExitCode> {
+    for name in services {
+        let service = query::service(client, name).await?;
+        ensure!(
+            !service.spec.is_scheduled(),
+            "{name} is a scheduled job; to run it now: skep job run {name}"
+        );
+        ensure!(
+            service
+                .unfinished()
+                .is_none_or(|update| update.canary_of().is_none()),
+            "{name} has a canary, so only that would restart; first run: skep rollout promote {name}, or: skep rollout abort {name}"
+        );
+    }
     for service in services {
         let grammar = UpdateArgs::augment_args(clap::Command::new("restart"));
         let matches = grammar.try_get_matches_from(["restart", "--force", "--", service])?;

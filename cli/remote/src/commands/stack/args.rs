@@ -20,7 +20,7 @@ pub(crate) enum StackCommand {
     History(NamedArgs),
     /// Return the tasks of a stack to an earlier release; keeps settings, runs no migration and restores no data.
     Rollback(RollbackArgs),
-    /// Alias for deploy --plan, which only warns of an image that cannot be resolved.
+    /// Alias for deploy --plan.
     #[command(hide = true)]
     Diff(DeployArgs),
     /// List stacks.
@@ -38,7 +38,7 @@ pub(crate) enum StackCommand {
     /// Show the logs of all services of stacks.
     #[command(mut_arg("objects", |stacks| stacks.value_name("STACK").help("Names of stacks")))]
     Logs(LogsArgs),
-    /// Replace the tasks of a stack's services, one service after another; runs no job.
+    /// Replace the tasks of a stack's services, in the order of depends_on; runs no job.
     Restart {
         /// Name of the stack.
         #[arg(value_name = "STACK")]
@@ -223,7 +223,7 @@ pub(crate) struct RmArgs {
     /// Do not wait until the last tasks have stopped; networks that are still in use remain.
     #[arg(long, short)]
     pub detach: bool,
-    /// Also delete their volumes on all nodes, except external ones; lists them first, and asks in a terminal.
+    /// Also delete their volumes on all nodes, except those that are external or not named STACK_*; lists them first, and asks in a terminal.
     #[arg(long, conflicts_with = "detach")]
     pub volumes: bool,
 }

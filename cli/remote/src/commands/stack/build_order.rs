@@ -28,6 +28,21 @@ fn inputs(build: &ServiceBuild) -> anyhow::Result<BTreeSet<String>> {
     Ok(inputs)
 }
 
+/// Returns the images that the builds read, and that none of them makes.
+pub(super) fn bases(builds: &[ServiceBuild]) -> Vec<String> {
+    let mut bases = BTreeSet::new();
+    for build in builds {
+        bases.extend(inputs(build).unwrap_or_default());
+        bases.extend(build.cache_from.iter().map(|name| familiar(name)));
+    }
+    for build in builds {
+        for name in build.tags.iter().chain([&build.image]) {
+            bases.remove(&familiar(name));
+        }
+    }
+    Vec::from_iter(bases)
+}
+
 pub(super) fn sorted(builds: Vec<ServiceBuild>) -> anyhow::Result<Vec<ServiceBuild>> {
     if builds.len() < 2 {
         return Ok(builds);

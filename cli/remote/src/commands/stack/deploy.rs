@@ -1,6 +1,6 @@
-//! `skep stack deploy`, `diff` and `rm`.
+//! `skep stack deploy` and `rm`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -13,12 +13,13 @@ use skep_deploy::stack::apply::{
 use skep_deploy::stack::{DesiredStack, Plan, Project, ServiceBuild, Step};
 use skep_proto::option::{BACKUP, BACKUP_KEEP};
 use skep_proto::spec::ServiceSpec;
+use skep_proto::wire::ListReleasesResponse;
 
 use super::args::{BackupArgs, DeployArgs, OriginArgs, ResolveArg, RmArgs};
 use super::connection::connect;
 use super::display::DeployProgress;
 use super::rebuild::Loaded;
-use super::{build, cancel, files, hints, promotion, rebuild, volumes};
+use super::{build, build_order, cancel, files, hints, promotion, rebuild, volumes};
 use crate::commands::client::Client;
 use crate::commands::objects::for_each;
 use crate::commands::service::{NetworkNames, differences};
@@ -27,7 +28,7 @@ use crate::commands::{deadline, route};
 use crate::endpoint::TargetOptions;
 use crate::{login, output};
 
-/// The exit code of `--plan` and `diff` if there are changes.
+/// The exit code of `--plan` if there are changes.
 pub(super) const WOULD_CHANGE: u8 = 2;
 /// Where GitHub, GitLab and Jenkins name the commit of a job.
 const COMMIT_VARIABLES: [&str; 3] = ["GITHUB_SHA", "CI_COMMIT_SHA", "GIT_COMMIT"];
@@ -58,6 +59,7 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         project,
         builds,
         sections,
+        listed,
     } = match before_changes(options, rebuild::load(to, &args)).await {
         Ok(loaded) => loaded,
         Err(error) => {
@@ -77,9 +79,12 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         let mut wanted = desired(stack, project.clone(), &args.backups)?;
         let client = before_changes(options, connect(to)).await?;
         let mut reasons = Vec::new();
+        let mut options = options;
         if let Some(source) = &args.origin.images_from {
             let taken = promotion::take_images(&client, source, &sections, &mut wanted);
             reasons.push(before_changes(options, taken).await?);
+        } else if promotion::keep_images(&listed, &sections, &mut wanted)? {
+            options.images.source = Some(stack);
         } else {
             unbuilt = hints::unbuilt_images(&project, &wanted);
         }
@@ -115,15 +120,6 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         &hints::with_build_advice(&end, summary(&end), &unbuilt),
     )?;
     Ok(ExitCode::from(end.code()))
-}
-
-/// Runs `skep stack deploy --plan`.
-async fn plan(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    let mode = PreviewMode::Plan {
-        builds: args.build,
-        atomic: args.atomic.unwrap_or(true),
-    };
-    show_plan(to, args, mode).await
 }
 
 /// Prints the result of a command, and returns its exit code.
@@ -232,6 +228,7 @@ async fn build_in_turn(
         let images = ImageOptions {
             unbuilt: &unbuilt,
             builds: &builds,
+            bases: &build_order::bases(&builds),
             ..options.images
         };
         apply::compare(session, wanted, options.prune, images).await?;
@@ -239,30 +236,10 @@ async fn build_in_turn(
     Err(RolloutResult::Refused(format!("{error:#}")).into())
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum PreviewMode {
-    /// `stack diff`, which may run before the images are pushed.
-    Diff,
-    /// `stack deploy --plan`.
-    Plan { builds: Option<bool>, atomic: bool },
-}
-
-/// Prints what would change.
-///
-/// # Errors
-/// Fails if the output cannot be written.
-pub(crate) async fn diff(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
-    show_plan(to, args, PreviewMode::Diff).await
-}
-
-/// Also prints the image tags that now resolve to another digest. A service without `image` can only be
+/// Prints what would change, and the image tags that now resolve to another digest. A service without `image` can only be
 /// built.
-async fn show_plan(
-    to: &TargetOptions,
-    args: DeployArgs,
-    mode: PreviewMode,
-) -> anyhow::Result<ExitCode> {
-    let prunes_first = args.prune && !matches!(mode, PreviewMode::Plan { atomic: true, .. });
+async fn plan(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> {
+    let prunes_first = args.prune && args.atomic == Some(false);
     let progress = DeployProgress::new(false, Some(OutputArg::Lines));
     let preview = match files::preview(&args.files, args.stack.as_deref()) {
         Ok(preview) => preview,
@@ -283,10 +260,17 @@ async fn show_plan(
         let mut wanted = desired(stack, preview.project, &args.backups)?;
         let client = connect(to).await?;
         let mut built = Vec::new();
+        let mut images = image_options(&args.origin);
         if let Some(source) = &args.origin.images_from {
             promotion::take_images(&client, source, &preview.built, &mut wanted).await?;
-        } else {
-            built = built_services(&client, stack, &preview.built, mode).await?;
+        } else if !preview.built.is_empty() {
+            let listed = apply::history(&client, stack).await?;
+            built = built_services(&listed, stack, &preview.built, args.build);
+            if args.build != Some(true)
+                && promotion::keep_images(&listed, &preview.built, &mut wanted)?
+            {
+                images.source = Some(stack);
+            }
         }
         build::assume(&built, &mut wanted);
         let session = Session {
@@ -295,24 +279,9 @@ async fn show_plan(
         };
         let images = ImageOptions {
             unbuilt: &built,
-            ..image_options(&args.origin)
+            ..images
         };
-        let plan = match apply::compare(session, &wanted, prunes_first, images)
-            .await
-            .map_err(result_of_failure)
-        {
-            Err(RolloutResult::Refused(why)) if mode == PreviewMode::Diff => {
-                let unresolved = ImageOptions {
-                    resolve: ResolveImage::Never,
-                    logins: None,
-                    ..images
-                };
-                let plan = apply::compare(session, &wanted, prunes_first, unresolved).await?;
-                output::notice(&format!("Warning: a deploy would be refused now: {why}"));
-                plan
-            }
-            plan => plan?,
-        };
+        let plan = apply::compare(session, &wanted, prunes_first, images).await?;
         anyhow::Ok(lines(&plan, args.prune, &names(&client, &plan).await?))
     };
     let lines = match differing.await {
@@ -329,26 +298,19 @@ async fn show_plan(
 }
 
 /// Returns the names of the services whose images a deploy would build.
-async fn built_services(
-    client: &Client,
+fn built_services(
+    listed: &ListReleasesResponse,
     stack: &str,
     sections: &BTreeMap<String, bool>,
-    mode: PreviewMode,
-) -> anyhow::Result<Vec<String>> {
-    let rebuilt = match mode {
-        PreviewMode::Plan {
-            builds: Some(true), ..
-        } => sections.keys().cloned().collect(),
-        PreviewMode::Plan {
-            builds: Some(false),
-            ..
-        } => BTreeSet::new(),
-        _ => rebuild::services(client, stack, sections).await?,
-    };
-    let built = sections
-        .iter()
-        .filter(|(key, has_image)| !**has_image || rebuilt.contains(*key));
-    Ok(built.map(|(key, _)| format!("{stack}_{key}")).collect())
+    builds: Option<bool>,
+) -> Vec<String> {
+    let rebuilt = rebuild::services(listed, stack, sections, builds);
+    let built = sections.iter().filter_map(|(key, has_image)| {
+        let name = format!("{stack}_{key}");
+        let needs_build = !has_image && !listed.pinned.contains(&name);
+        (needs_build || rebuilt.contains(key)).then_some(name)
+    });
+    built.collect()
 }
 
 /// Waits for the release that follows the restore of another service's backup, and reports it like a deploy.
@@ -403,6 +365,7 @@ fn image_options(args: &OriginArgs) -> ImageOptions<'_> {
         },
         unbuilt: &[],
         builds: &[],
+        bases: &[],
         source: args.images_from.as_deref(),
     }
 }

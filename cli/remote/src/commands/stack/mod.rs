@@ -31,7 +31,7 @@ use super::{logs, service, task};
 use crate::args::objects::ListArgs;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
-use args::{ConfigArgs, NamedArgs, StackCommand};
+use args::{ConfigArgs, DeployArgs, NamedArgs, StackCommand};
 pub(super) use deploy::follow_refresh;
 
 /// Runs a `skep stack` command.
@@ -41,7 +41,7 @@ pub(crate) async fn run(
 ) -> anyhow::Result<ExitCode> {
     match command {
         StackCommand::Deploy(args) => deploy::run(options, args).await,
-        StackCommand::Diff(args) => deploy::diff(options, args).await,
+        StackCommand::Diff(args) => deploy::run(options, DeployArgs { plan: true, ..args }).await,
         StackCommand::History(args) => history::list(&Client::connect(options).await?, args).await,
         StackCommand::Rollback(args) => history::roll_back(options, args).await,
         StackCommand::Ls(args) => ls(&Client::connect(options).await?, args).await,

@@ -47,13 +47,7 @@ pub(super) async fn take_images(
             ));
             continue;
         };
-        // With its digest, the service does not follow the name, so the other stack can go on building it.
-        let digest = image.digest.with_context(|| {
-            format!("service {other} has no digest of its image; deploy it without --resolve-image never")
-        })?;
-        let written = format!("{}@{digest}", image.name);
-        spec.labels.insert(STACK_IMAGE_LABEL.into(), written);
-        spec.task.container.image = image;
+        pin(spec, image, &other)?;
         taken += 1;
     }
     ensure!(
@@ -61,6 +55,47 @@ pub(super) async fn take_images(
         "--images-from: stack {source} has none of the services in these files"
     );
     Ok(origin)
+}
+
+/// With its digest, a service does not follow the name, so the other stack can go on building that.
+fn pin(spec: &mut ServiceSpec, image: ImageRef, other: &str) -> anyhow::Result<()> {
+    let digest = image.digest.with_context(|| {
+        format!(
+            "service {other} has no digest of its image; deploy it without --resolve-image never"
+        )
+    })?;
+    let written = format!("{}@{digest}", image.name);
+    spec.labels.insert(STACK_IMAGE_LABEL.into(), written);
+    spec.task.container.image = image;
+    Ok(())
+}
+
+/// Leaves the services with a `build` section on the images that were promoted to them, unless the files name others. The
+/// name of such an image stands for the last build, which may be untested. Returns whether there is such a service.
+pub(super) fn keep_images(
+    listed: &wire::ListReleasesResponse,
+    sections: &BTreeMap<String, bool>,
+    wanted: &mut DesiredStack,
+) -> anyhow::Result<bool> {
+    let prefix = format!("{}_", wanted.stack);
+    let mut keeps_any = false;
+    for spec in wanted.services.iter_mut().map(|service| &mut service.spec) {
+        let name = spec.name.clone();
+        let running = listed.images.get(&name);
+        let running = running.filter(|_| listed.pinned.contains(&name));
+        let Some((running, has_image)) = running.zip(sections.get(name.trim_prefix(&prefix)))
+        else {
+            continue;
+        };
+
+        let running = ImageRef::try_from(running.clone())?;
+        let own = &spec.task.container.image;
+        if !has_image || own.digest.is_none() && familiar(&own.name) == running.name {
+            pin(spec, running, &name)?;
+            keeps_any = true;
+        }
+    }
+    Ok(keeps_any)
 }
 
 /// Describes the release that a stack runs. Fails unless that has succeeded.

@@ -4,19 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_deploy::stack::{Project, ServiceBuild, apply};
+use skep_proto::wire::ListReleasesResponse;
 
 use super::args::DeployArgs;
 use super::connection::connect;
 use super::files;
-use crate::commands::client::Client;
 use crate::endpoint::TargetOptions;
 
 /// The project of a deploy.
 pub(super) struct Loaded {
     pub project: Project,
     pub builds: Vec<ServiceBuild>,
-    /// With `--images-from`: the services that have a `build` section, and whether each also names an image.
+    /// Unless all are built: the services that have a `build` section, and whether each also names an image.
     pub sections: BTreeMap<String, bool>,
+    /// What the stack runs, if the choice of the builds depends on that.
+    pub listed: ListReleasesResponse,
 }
 
 /// Loads the project of a deploy with the builds that it needs, and prints its warnings.
@@ -24,10 +26,20 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
     let stack = args.stack.as_deref();
     if args.origin.images_from.is_some() {
         let preview = files::preview(&args.files, stack)?;
+        let builds = files::read_for(&args.files, stack, true).map(|(_, builds)| builds);
+        for build in builds.unwrap_or_default() {
+            if !build.args.is_empty() || build.target.is_some() {
+                files::warn(&[format!(
+                    "service {} gets an image that is built already, so its build.args and build.target have no effect",
+                    build.service
+                )]);
+            }
+        }
         return Ok(Loaded {
             project: preview.project,
             builds: Vec::new(),
             sections: preview.built,
+            listed: ListReleasesResponse::default(),
         });
     }
     let mut loaded = files::read_for(&args.files, stack, args.build == Some(true));
@@ -37,16 +49,23 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
         .as_ref()
         .ok()
         .is_none_or(|(project, _)| project.unbuilt_services().next().is_some());
-    if args.build.is_none()
+    let mut sections = BTreeMap::new();
+    let mut listed = ListReleasesResponse::default();
+    if args.build != Some(true)
         && may_build
         && let Some(preview) = files::buildable(&args.files, stack)
-        && let Some(name) = &preview.project.name
+        && let Some(name) = preview.project.name.clone()
     {
-        let keys = services(&connect(to).await?, name, &preview.built).await?;
+        listed = apply::history(&connect(to).await?, &name).await?;
+        sections = preview.built;
+        let keys = services(&listed, &name, &sections, args.build);
+        let is_pinned = |key| listed.pinned.contains(&format!("{name}_{key}"));
         if !keys.is_empty() {
             let (project, mut builds) = files::read_for(&args.files, stack, true)?;
             builds.retain(|build| keys.contains(&build.service));
             loaded = Ok((project, builds));
+        } else if sections.keys().any(is_pinned) {
+            loaded = Ok((preview.project, Vec::new()));
         }
     }
 
@@ -55,24 +74,23 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
     Ok(Loaded {
         project,
         builds,
-        sections: BTreeMap::new(),
+        sections,
+        listed,
     })
 }
 
-/// Returns the keys of the services to build without `--build`. `sections` are the services with a `build` section, each with
-/// whether it also names an image.
-pub(super) async fn services(
-    client: &Client,
+/// Returns the keys of the services to build with this value of `--build`. `sections` are the services with a `build` section,
+/// each with whether it also names an image.
+pub(super) fn services(
+    listed: &ListReleasesResponse,
     stack: &str,
     sections: &BTreeMap<String, bool>,
-) -> anyhow::Result<BTreeSet<String>> {
-    if sections.is_empty() {
-        return Ok(BTreeSet::new());
-    }
-
-    let built = apply::history(client, stack).await?.built;
+    builds: Option<bool>,
+) -> BTreeSet<String> {
     let chosen = sections.iter().filter(|(key, has_image)| {
-        built.contains(&format!("{stack}_{key}")) || !**has_image && !built.is_empty()
+        let name = format!("{stack}_{key}");
+        let was_built = listed.built.contains(&name) || !**has_image && !listed.built.is_empty();
+        builds.unwrap_or(was_built && !listed.pinned.contains(&name))
     });
-    Ok(chosen.map(|(key, _)| key.clone()).collect())
+    chosen.map(|(key, _)| key.clone()).collect()
 }

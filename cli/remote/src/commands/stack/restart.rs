@@ -14,19 +14,19 @@ use crate::commands::client::Client;
 use crate::commands::service;
 use crate::output;
 
-/// Restarts the services in `entries`, except for work that runs once.
+/// Restarts the services in `entries`, each after its dependencies, except for work that runs once.
 pub(super) async fn run(
     client: &Client,
     stack: &str,
     entries: Vec<wire::ServiceEntry>,
 ) -> anyhow::Result<ExitCode> {
-    let migrations = apply::history(client, stack).await?.migrations;
+    let history = apply::history(client, stack).await?;
     let mut names = Vec::new();
     for entry in entries {
         let service = query::service_of(entry)?;
         let spec = &service.spec;
         let runs_once = spec.mode.is_job()
-            || migrations.contains(&spec.name)
+            || history.migrations.contains(&spec.name)
             || spec.task.restart.condition != RestartCondition::Any
                 && has_completed(&tasks_of(client, service.id.to_string()).await?);
         if runs_once {
@@ -39,6 +39,7 @@ pub(super) async fn run(
         !names.is_empty(),
         "stack {stack} has only jobs and services that have ended"
     );
+    names.sort_by_cached_key(|name| history.members.iter().position(|member| member == name));
     service::restart(client, &names).await
 }
 

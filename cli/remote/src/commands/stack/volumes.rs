@@ -23,9 +23,7 @@ pub(super) async fn confirm(client: &Client, stack: &str) -> anyhow::Result<Remo
     ensure!(listed.takes_deploys, UpgradeNeeded(Feature::Releases));
 
     for name in &listed.kept_volumes {
-        output::notice(&format!(
-            "Volume {name} stays, because it does not belong to this stack alone."
-        ));
+        output::notice(&format!("Volume {name} stays, because others may use it."));
     }
     for copy in &listed.volumes {
         let (name, node) = (&copy.name, &copy.node);

@@ -2,7 +2,7 @@
 
 use clap::{Args, Subcommand};
 
-use crate::args::objects::ListArgs;
+use crate::args::objects::DfArgs;
 use crate::args::{Format, read};
 use crate::commands::events::args::EventsArgs;
 
@@ -28,17 +28,6 @@ pub(crate) struct DialStdioArgs {
     /// Connect to the socket that serves discovery only.
     #[arg(long)]
     pub read_only: bool,
-}
-
-/// Arguments of `skep system df`.
-#[derive(Args, Debug)]
-pub(crate) struct DfArgs {
-    /// Show each image, container and volume.
-    #[arg(long, short)]
-    pub verbose: bool,
-    /// Output options.
-    #[command(flatten)]
-    pub list: ListArgs,
 }
 
 /// Arguments of `skep system prune`.

@@ -1,22 +1,21 @@
-//! `skep system info` and `skep system df`: this machine, its cluster membership and its disk usage.
+//! `skep system info` and `skep system prune`.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use serde::Serialize;
 use serde_json::{Value, json};
 use skep_client::{Prune, rpc};
 use skep_proto::ids::{ClusterId, NodeId};
 use skep_proto::wire;
 use skep_proto::wire::DescribeAnswer;
 
-use super::args::{DfArgs, InfoArgs, PruneArgs};
+use super::args::{InfoArgs, PruneArgs};
 use crate::commands::client::Client;
+use crate::commands::image;
 use crate::commands::objects::{prune_options, run_prune};
-use crate::commands::{image, usage};
 use crate::output::size::{binary, decimal};
-use crate::output::{self, Column, Format, ListLayout};
+use crate::output::{self, Format};
 
 /// The status of a daemon and the description of its machine.
 struct SystemInfo {
@@ -215,88 +214,6 @@ fn text(about: &Value) -> String {
         text.push_str(&format!("WARNING: {}\n", plain(warning)));
     }
     text
-}
-
-/// The disk usage of one kind of object.
-#[derive(Serialize, Debug)]
-struct UsageRow {
-    kind: &'static str,
-    total: u32,
-    active: u32,
-    /// Bytes.
-    size: u64,
-    /// Bytes.
-    reclaimable: u64,
-}
-
-const COLUMNS: &[Column<UsageRow>] = &[
-    ("TYPE", |row, _| row.kind.to_owned()),
-    ("TOTAL", |row, _| row.total.to_string()),
-    ("ACTIVE", |row, _| row.active.to_string()),
-    ("SIZE", |row, _| decimal(row.size)),
-    ("RECLAIMABLE", |row, _| reclaimable(row)),
-];
-
-const FIELDS: &[Column<UsageRow>] = &[("TOTAL COUNT", |row, _| row.total.to_string())];
-
-fn reclaimable(row: &UsageRow) -> String {
-    let size = decimal(row.reclaimable);
-    let share = row.reclaimable.saturating_mul(100).checked_div(row.size);
-    match share {
-        Some(share) => format!("{size} ({share}%)"),
-        None => size,
-    }
-}
-
-async fn fetch_usage(client: &Client) -> anyhow::Result<wire::StoredAnswer> {
-    Ok(client.query(rpc::STORED).await?)
-}
-
-/// Runs `skep system df`.
-///
-/// # Errors
-/// Returns an error to show to the user.
-pub(crate) async fn stored(client: &Client, args: DfArgs) -> anyhow::Result<ExitCode> {
-    let stored = fetch_usage(client).await?;
-    if args.verbose {
-        return usage::show(client, &stored, &args.list).await;
-    }
-    let row = |kind, usage: Option<wire::Usage>| {
-        let usage = usage.unwrap_or_default();
-        UsageRow {
-            kind,
-            total: usage.total,
-            active: usage.active,
-            size: usage.bytes,
-            reclaimable: usage.reclaimable,
-        }
-    };
-    let mut rows = vec![
-        row("Images", stored.images),
-        row("Containers", stored.containers),
-        row("Local Volumes", stored.volumes),
-        row("Build Cache", stored.build_cache),
-    ];
-    // The other rows are of use without this one.
-    let staging = client
-        .query(rpc::GET_STAGING_USAGE)
-        .await
-        .unwrap_or_default();
-    if staging.copies > 0 {
-        rows.push(UsageRow {
-            kind: "Backup Staging",
-            total: staging.copies,
-            active: staging.copies,
-            size: staging.bytes,
-            reclaimable: 0,
-        });
-    }
-    let layout = ListLayout {
-        columns: COLUMNS,
-        fields: FIELDS,
-    };
-    output::list(&rows, layout, |row| row.kind, &args.list)?;
-    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs `skep system prune`.

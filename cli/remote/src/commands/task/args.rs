@@ -13,7 +13,7 @@ pub(crate) enum TaskCommand {
     Ls(ListArgs),
     /// Display detailed information on tasks.
     Inspect(InspectArgs),
-    /// Alias for service logs, for tasks only.
+    /// Alias for service logs.
     #[command(hide = true)]
     Logs(LogsArgs),
     /// Run a command in a task's container, on any node. The name of a service selects its first running task.

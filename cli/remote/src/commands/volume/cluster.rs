@@ -132,9 +132,9 @@ pub(super) async fn use_copy(client: &Client, args: UseArgs) -> anyhow::Result<E
 }
 
 pub(super) async fn rm(client: &Client, args: &RmArgs, node: &str) -> anyhow::Result<ExitCode> {
-    // With --force, an unknown node must not pass for a missing volume.
+    // With --force, an unknown node must not pass for a missing volume. A stack token may look no node up.
     let node = &node_lookup::reference(client, node).await?;
-    node_lookup::get(client, node).await?;
+    let may_be_missing = args.force && node_lookup::get(client, node).await.is_ok();
     for_each(&args.volumes, |name| async move {
         let message = wire::RemoveCopyRequest {
             name: name.clone(),
@@ -142,7 +142,7 @@ pub(super) async fn rm(client: &Client, args: &RmArgs, node: &str) -> anyhow::Re
         };
         let removed = client.call(rpc::REMOVE_COPY, &message);
         match removed.await {
-            Err(error) if args.force && error.code == Code::NotFound => Ok(()),
+            Err(error) if may_be_missing && error.code == Code::NotFound => Ok(()),
             Err(error) => Err(error.into()),
             Ok(_) => Ok(output::line(&name)?),
         }

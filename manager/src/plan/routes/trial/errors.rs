@@ -41,10 +41,15 @@ impl ProxyReports {
             .nodes
             .values()
             .filter_map(|report| report.tasks.get(&task.id));
-        let all = Vec::from_iter(reports.map(|report| report.responses));
+        let mut all = Vec::from_iter(reports.map(|report| report.responses));
 
-        let fault = fault(service, &all)?;
-        if service.spec.options().routing.max_error_rate.is_some()
+        // The tasks before it had the restored data too, so their errors are no excuse.
+        let is_refresh = state.follows_refresh(service, update.to);
+        for responses in all.iter_mut().take_while(|_| is_refresh) {
+            (responses.failed_before, responses.check_failed_before) = (false, false);
+        }
+        let fault = fault(service, &all, is_refresh)?;
+        if service.spec.options().routing.max_error_rate.is_some() && !is_refresh
             || !is_new_backend(state, service, task)
         {
             return None;
@@ -61,13 +66,15 @@ impl ProxyReports {
         if self.open_for(task.id)? < limit {
             return Some(Trial::Unproven);
         }
-        Some(Trial::Failed(format!(
-            "{fault} after {limit:?}, unlike the version before it; {MONITOR_ADVICE}"
-        )))
+        Some(Trial::Failed(if is_refresh {
+            format!("{fault} after {limit:?} on the restored data, which may hold other passwords")
+        } else {
+            format!("{fault} after {limit:?}, unlike the version before it; {MONITOR_ADVICE}")
+        }))
     }
 }
 
-fn fault(service: &Service, all: &[Responses]) -> Option<String> {
+fn fault(service: &Service, all: &[Responses], is_refresh: bool) -> Option<String> {
     let sum = |count: fn(&Responses) -> u32| all.iter().map(count).fold(0, u32::saturating_add);
     let recent = sum(|responses| responses.recent);
     let errors = sum(|responses| responses.errors);
@@ -84,10 +91,7 @@ fn fault(service: &Service, all: &[Responses]) -> Option<String> {
     let has_health_check = health
         .and_then(|health| health.test.as_ref())
         .is_some_and(|test| *test != HealthTest::None);
-    if served >= MIN_RESPONSES
-        || has_health_check
-        || all.iter().any(|responses| responses.check_failed_before)
-    {
+    if served >= MIN_RESPONSES || all.iter().any(|responses| responses.check_failed_before) {
         return None;
     }
 
@@ -97,6 +101,8 @@ fn fault(service: &Service, all: &[Responses]) -> Option<String> {
         .min()?;
     match best {
         ..500 => None,
+        // Many health checks do not use the database.
+        _ if has_health_check && !(is_refresh && best == 500) => None,
         504 => Some("lets a request of its route time out".to_owned()),
         _ => Some(format!("responds to a request of its route with {best}")),
     }

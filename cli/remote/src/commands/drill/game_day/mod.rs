@@ -23,21 +23,21 @@ use crate::output;
 pub(crate) async fn run(client: &Client, args: GameDayArgs) -> anyhow::Result<ExitCode> {
     let script = script::load(&args.file)?;
     if args.plan {
-        return plan(client, &script, args.output).await;
+        return plan(client, &script, args.output.format).await;
     }
-    if let Some(file) = &args.report {
+    if let Some(file) = &args.output.report {
         writable(file)?;
     }
     let (day, code) =
         driver::run_game_day(client, &host::terminal(), script, args.keep_going).await;
-    if let Some(file) = &args.report {
+    if let Some(file) = &args.output.report {
         write_text(
             file,
             || Ok(serde_json::to_string_pretty(&day)?),
             || game_html(&day),
         )?;
     }
-    match args.output {
+    match args.output.format {
         ReportFormat::Json => output::line(&serde_json::to_string_pretty(&day)?)?,
         ReportFormat::Text => output::line(&day.text())?,
     }
