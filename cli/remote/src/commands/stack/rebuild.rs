@@ -56,7 +56,8 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
         && let Some(preview) = files::buildable(&args.files, stack)
         && let Some(name) = preview.project.name.clone()
     {
-        listed = apply::history(&connect(to).await?, &name).await?;
+        let client = connect(to).await?;
+        listed = apply::history(&client, &name).await?;
         sections = preview.built;
         let keys = services(&listed, &name, &sections, args.build);
         let is_pinned = |key| listed.pinned.contains(&format!("{name}_{key}"));
