@@ -282,7 +282,7 @@ fn a_refresh_needs_its_right_and_fails_unless_staging_works() {
     );
     let failing = format!("{REFRESH} --start-timeout 5s -- sh -c 'echo no luck; false'");
     job.ends("staging", &failing, 1, "no luck");
-    job.ends("staging", REFRESH, 15, "may hold the passwords of prod_db");
+    job.ends("staging", REFRESH, 1, "may hold the passwords of prod_db");
     let as_admin = REFRESH.trim_start_matches("skep ");
     let refused = job.0.cluster.skep_output(ON, as_admin);
     assert!(refused.err.contains("--as-is"), "{refused:?}");

@@ -128,11 +128,14 @@ impl Oracle {
         task: TaskId,
         running: &[TaskId],
     ) -> Response {
+        if self.bug == Some(BackupBug::LosesScript) {
+            return Some(Ok(Output::Backup(BackupOutput::Done)));
+        }
         let is_broken = id.bits().is_multiple_of(4);
         if !is_broken && running.contains(&task) && is_used(id, disks, &[task]) {
             self.scripted.insert(id);
         }
-        if !self.scripted.contains(&id) && self.bug != Some(BackupBug::LosesScript) {
+        if !self.scripted.contains(&id) {
             return failure(ErrorKind::Refused, "the task has not saved its data");
         }
         Some(Ok(Output::Backup(BackupOutput::Done)))
