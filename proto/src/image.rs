@@ -3,6 +3,8 @@
 use std::fmt;
 use std::str::FromStr;
 
+use sha2::{Digest as _, Sha256};
+
 use crate::ids::NodeId;
 
 /// SHA-256 of a manifest or a blob, written `sha256:` and 64 hexadecimal digits.
@@ -27,6 +29,11 @@ impl fmt::Debug for Digest {
 }
 
 impl Digest {
+    /// Returns the digest of some bytes.
+    pub fn of(bytes: &[u8]) -> Self {
+        Self(Sha256::digest(bytes).into())
+    }
+
     /// The 64 hexadecimal digits alone, as in file names.
     pub fn hex(&self) -> String {
         data_encoding::HEXLOWER.encode(&self.0)

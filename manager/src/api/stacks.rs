@@ -177,6 +177,10 @@ impl Stacks for Control {
         });
         let in_force = refresh::in_force(&state, stack).into_iter();
         let members = in_force.flat_map(|release| &release.spec.members);
+        let builds = members.clone().filter_map(|member| {
+            let hashes = member.build.clone()?;
+            Some((member.name.clone(), wire::BuildSettings { hashes }))
+        });
         let (volumes, kept_volumes) = if with_volumes {
             list_volumes(&state, access, stack)
         } else {
@@ -187,6 +191,7 @@ impl Stacks for Control {
                 .map(|service| service.spec.name.clone())
                 .collect(),
             pinned: pinned.map(|service| service.spec.name.clone()).collect(),
+            builds: builds.collect(),
             members: members.map(|member| member.name.clone()).collect(),
             volumes,
             kept_volumes,

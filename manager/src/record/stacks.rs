@@ -165,6 +165,7 @@ fn write_member(member: Member) -> wire::ReleaseMember {
         name: member.name,
         is_migration: member.is_migration,
         is_optional: member.is_optional,
+        build: member.build.map(|hashes| wire::BuildSettings { hashes }),
         ..Default::default()
     };
     for (position, needed) in (0..).zip(member.depends_on) {
@@ -204,6 +205,7 @@ pub(crate) fn read_member(member: wire::ReleaseMember) -> Member {
         depends_on,
         is_migration: member.is_migration,
         is_optional: member.is_optional,
+        build: member.build.map(|build| build.hashes),
     }
 }
 

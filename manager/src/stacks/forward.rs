@@ -244,6 +244,7 @@ mod tests {
             })),
             is_migration: false,
             is_optional: false,
+            build: None,
         };
         let spec = ReleaseSpec {
             members: vec![

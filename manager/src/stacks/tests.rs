@@ -80,6 +80,7 @@ fn shop() -> ReleaseSpec {
         })),
         is_migration: false,
         is_optional: false,
+        build: None,
     };
     ReleaseSpec {
         stack: STACK.to_owned(),

@@ -39,6 +39,8 @@ pub(crate) struct Member {
     pub is_migration: bool,
     /// Others depend on it, and none requires it. Its failure is not rolled back with the stack.
     pub is_optional: bool,
+    /// Set if the deploy builds its image: the hashes of the arguments and the target, which a promotion compares.
+    pub build: Option<Vec<u32>>,
 }
 
 /// A service that has to be ready before another one changes.

@@ -364,12 +364,13 @@ fn neither_a_promotion_nor_a_refresh_runs_a_migration_that_staging_has_rolled_ba
     job.ends("prod", &format!("{deploy} --plan"), 0, "");
     assert_eq!(job.page("prod"), "v1|anna");
     let deploy = &format!("{deploy} --images-from staging");
-    job.ends(
-        "prod",
-        deploy,
-        0,
-        "build.args and build.target have no effect",
+    job.ends("prod", deploy, 15, "was built with another build.args.B");
+    assert_eq!(job.page("prod"), "v1|anna");
+    job.succeeds(
+        "staging",
+        "skep stack deploy -q -c compose.yaml -c prod.yaml staging",
     );
+    job.succeeds("prod", deploy);
     assert_eq!(job.page("prod"), "v3|anna");
 }
 

@@ -1,9 +1,11 @@
 //! What the caller of a deploy chooses.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use super::origin::ImageOptions;
+use skep_proto::wire::BuildSettings;
 
 /// The options of a deploy.
 #[derive(Clone, Copy)]
@@ -27,6 +29,8 @@ pub struct ReleaseOptions {
     pub reason: String,
     /// The commit of its files.
     pub commit: String,
+    /// Of the services whose images it builds, by name.
+    pub builds: BTreeMap<String, BuildSettings>,
     /// The ID of the first release that was begun with these options, for `Turn::resume`.
     pub(super) begun: Arc<OnceLock<Vec<u8>>>,
     /// Whether the managers have found no working release to return to.
@@ -40,6 +44,7 @@ impl ReleaseOptions {
             atomic,
             reason,
             commit,
+            builds: BTreeMap::new(),
             begun: Arc::default(),
             has_no_fallback: Arc::default(),
         }

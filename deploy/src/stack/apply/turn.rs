@@ -135,6 +135,7 @@ impl<'a> Turn<'a> {
                     .collect(),
                 is_migration: migrations.contains(&service.spec.name),
                 is_optional: optional.contains(&service.spec.name),
+                build: release.builds.get(&service.spec.name).cloned(),
                 healthy: positions(|needed| needed.condition == Condition::Healthy),
                 completed: positions(|needed| needed.condition == Condition::Completed),
                 optional: positions(|needed| !needed.is_required),

@@ -4,6 +4,8 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use skep_proto::image::Digest;
+
 use super::fields::Fields;
 use crate::stack::compose::{Contents, Project, ProjectEnv, Request};
 use crate::stack::location::ComposeError;
@@ -72,6 +74,21 @@ pub struct ServiceBuild {
 }
 
 impl ServiceBuild {
+    /// Returns the key of each argument and of the target, with a hash of that setting. It is too short to reveal a value.
+    pub fn settings(&self) -> impl Iterator<Item = (String, u32)> {
+        let args = self.args.iter();
+        let args = args.map(|(name, value)| (format!("build.args.{name}"), value));
+        let target = self
+            .target
+            .iter()
+            .map(|stage| ("build.target".to_owned(), stage));
+        args.chain(target).map(|(key, value)| {
+            let digest = Digest::of(format!("{key}={value}").as_bytes());
+            let hash = digest.0.first_chunk().copied().unwrap_or_default();
+            (key, u32::from_be_bytes(hash))
+        })
+    }
+
     /// Returns the path of the Dockerfile, if the section names one. In a repository it stays relative.
     pub fn dockerfile(&self) -> Option<PathBuf> {
         let name = self.dockerfile.as_ref()?;
@@ -147,6 +164,8 @@ pub struct Preview {
     pub canonical: String,
     /// The services that have a `build` section, and whether each also has `image`.
     pub built: BTreeMap<String, bool>,
+    /// Those sections, without their images, secrets and further contexts.
+    pub sections: Vec<ServiceBuild>,
 }
 
 /// Loads a project as [`load_builds`] does, but reads no secret of a build. A key that cannot be built is a warning.
@@ -158,13 +177,17 @@ pub fn load_preview(request: &Request, around: &ProjectEnv<'_>) -> Result<Previe
     let stack = &image_prefix(&project);
     let (mut shown, mut built, warnings) = (project.clone(), BTreeMap::new(), RefCell::default());
     let mut used_secrets = Map::new();
+    let mut sections = Vec::new();
     for (name, service) in services(&mut project.root) {
         let has_image = service.contains_key("image");
         let Some(section) = take_section(service, stack, name) else {
             continue;
         };
         let fields = Fields::new(&section.node, format!("services.{name}.build"), &warnings)?;
-        read(&fields)?;
+        sections.push(ServiceBuild {
+            service: name.clone(),
+            ..read(&fields)?
+        });
         let unsupported = check_keys(&section.node, &fields).err();
         project
             .warnings
@@ -184,6 +207,7 @@ pub fn load_preview(request: &Request, around: &ProjectEnv<'_>) -> Result<Previe
         project,
         canonical: shown.canonical(),
         built,
+        sections,
     })
 }
 

@@ -57,7 +57,7 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
     // An invalid stack is rejected without a cluster.
     let Loaded {
         project,
-        builds,
+        mut builds,
         sections,
         listed,
     } = match before_changes(options, rebuild::load(to, &args)).await {
@@ -81,7 +81,8 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         let mut reasons = Vec::new();
         let mut options = options;
         if let Some(source) = &args.origin.images_from {
-            let taken = promotion::take_images(&client, source, &sections, &mut wanted);
+            let builds = std::mem::take(&mut builds);
+            let taken = promotion::take_images(&client, source, &builds, &mut wanted);
             reasons.push(before_changes(options, taken).await?);
         } else if promotion::keep_images(&listed, &sections, &mut wanted)? {
             options.images.source = Some(stack);
@@ -89,7 +90,8 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
             unbuilt = hints::unbuilt_images(&project, &wanted);
         }
         reasons.extend(args.reason.clone());
-        let release = release_options(&args, reasons.join(": "));
+        let mut release = release_options(&args, reasons.join(": "));
+        release.builds = promotion::settings(stack, &builds);
 
         let session = Session {
             client: &client,
@@ -262,7 +264,7 @@ async fn plan(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<ExitCode> 
         let mut built = Vec::new();
         let mut images = image_options(&args.origin);
         if let Some(source) = &args.origin.images_from {
-            promotion::take_images(&client, source, &preview.built, &mut wanted).await?;
+            promotion::take_images(&client, source, &preview.sections, &mut wanted).await?;
         } else if !preview.built.is_empty() {
             let listed = apply::history(&client, stack).await?;
             built = built_services(&listed, stack, &preview.built, args.build);

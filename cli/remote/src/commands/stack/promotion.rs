@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
-use skep_deploy::stack::DesiredStack;
+use skep_deploy::stack::{DesiredStack, ServiceBuild};
 use skep_proto::image::{ImageRef, familiar};
 use skep_proto::spec::{STACK_IMAGE_LABEL, ServiceSpec};
 use skep_proto::wire::{self, ReleasePhase};
@@ -12,12 +12,11 @@ use skep_proto::wire::{self, ReleasePhase};
 use crate::commands::client::Client;
 use crate::output;
 
-/// Replaces the images in `wanted`, and returns where they are from, for the history. `sections` has the keys of the services
-/// with a `build` section.
+/// Replaces the images in `wanted`, and returns where they are from, for the history.
 pub(super) async fn take_images(
     client: &Client,
     source: &str,
-    sections: &BTreeMap<String, bool>,
+    sections: &[ServiceBuild],
     wanted: &mut DesiredStack,
 ) -> anyhow::Result<String> {
     ensure!(
@@ -38,7 +37,11 @@ pub(super) async fn take_images(
         let other = format!("{source}_{key}");
         let running = listed.images.get(&other).cloned();
         let running = running.map(ImageRef::try_from).transpose()?;
-        let is_built = sections.contains_key(&key) || listed.built.contains(&other);
+        let section = sections.iter().find(|section| section.service == key);
+        let is_built = section.is_some() || listed.built.contains(&other);
+        if let Some((section, built)) = section.zip(listed.builds.get(&other)) {
+            check_settings(section, built, &other)?;
+        }
 
         let Some(image) = choose(spec, &other, running, is_built)? else {
             let name = &spec.task.container.image.name;
@@ -55,6 +58,41 @@ pub(super) async fn take_images(
         "--images-from: stack {source} has none of the services in these files"
     );
     Ok(origin)
+}
+
+/// Returns what a release records of its builds, for a later promotion.
+pub(super) fn settings(
+    stack: &str,
+    builds: &[ServiceBuild],
+) -> BTreeMap<String, wire::BuildSettings> {
+    let of_service = |build: &ServiceBuild| {
+        let hashes = build.settings().map(|(_, hash)| hash).collect();
+        (
+            format!("{stack}_{}", build.service),
+            wire::BuildSettings { hashes },
+        )
+    };
+    builds.iter().map(of_service).collect()
+}
+
+/// Fails if a `build` section asks for something that the image of the service `other` was not built with.
+fn check_settings(
+    section: &ServiceBuild,
+    built: &wire::BuildSettings,
+    other: &str,
+) -> anyhow::Result<()> {
+    let different = section
+        .settings()
+        .filter(|(_, hash)| !built.hashes.contains(hash));
+    let keys = Vec::from_iter(different.map(|(key, _)| key));
+    ensure!(
+        keys.is_empty(),
+        "service {}: the image of {other} was built with another {}; give the same value, or remove it from these files and \
+         pass it as a variable",
+        section.service,
+        keys.join(", ")
+    );
+    Ok(())
 }
 
 /// With its digest, a service does not follow the name, so the other stack can go on building that.

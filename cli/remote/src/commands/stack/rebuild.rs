@@ -14,6 +14,7 @@ use crate::endpoint::TargetOptions;
 /// The project of a deploy.
 pub(super) struct Loaded {
     pub project: Project,
+    /// A promotion only compares them.
     pub builds: Vec<ServiceBuild>,
     /// Unless all are built: the services that have a `build` section, and whether each also names an image.
     pub sections: BTreeMap<String, bool>,
@@ -26,18 +27,9 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
     let stack = args.stack.as_deref();
     if args.origin.images_from.is_some() {
         let preview = files::preview(&args.files, stack)?;
-        let builds = files::read_for(&args.files, stack, true).map(|(_, builds)| builds);
-        for build in builds.unwrap_or_default() {
-            if !build.args.is_empty() || build.target.is_some() {
-                files::warn(&[format!(
-                    "service {} gets an image that is built already, so its build.args and build.target have no effect",
-                    build.service
-                )]);
-            }
-        }
         return Ok(Loaded {
             project: preview.project,
-            builds: Vec::new(),
+            builds: preview.sections,
             sections: preview.built,
             listed: ListReleasesResponse::default(),
         });
