@@ -269,6 +269,7 @@ fn listen_behind(
     let dial = plain_dial();
     let (stop, stopping) = watch::channel(false);
     let session = Session::<FakeExec, FakeKernel> {
+        public_addresses: Default::default(),
         agent: Arc::clone(node.agent.as_ref().unwrap()),
         drills: crate::agent::drill::tests::idle(node),
         exec: Arc::clone(&node.exec),
