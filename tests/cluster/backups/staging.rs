@@ -81,6 +81,9 @@ printf 'Content-Type: text/plain\r\n\r\n%s' "$page"
 
 const SCRUB: &str = r#"/usr/lib/postgresql/15/bin/psql -h /tmp -v ON_ERROR_STOP=1 -c \"alter role app_a login password '\$(cat /run/secrets/db_password)'; update users set mail = 'nobody'\""#;
 
+/// The rest of the manual's script.
+const OVERWRITE: &str = r#"-c analyze -c 'vacuum full' -c 'select pg_switch_wal()' -c checkpoint -c \"select pg_logical_emit_message(false, '', ''), pg_switch_wal() from pg_ls_waldir()\""#;
+
 struct Job(Site);
 
 impl Job {
@@ -228,8 +231,16 @@ fn a_ci_job_refreshes_staging_promotes_it_and_removes_a_preview() {
     let pages = job.pages_during(|| {
         job.deploy("staging", 2, &["mail", "phone"]);
         job.0.ok("token update staging --allow backups=prod_db");
-        job.succeeds("staging", &format!("{REFRESH} -- sh -c \"{SCRUB}\""));
+        job.succeeds(
+            "staging",
+            &format!("{REFRESH} -- sh -c \"{SCRUB} {OVERWRITE}\""),
+        );
         assert_eq!(job.page("staging"), "v2|nobody|-");
+        for (stack, has_it) in [("prod", true), ("staging", false)] {
+            let search = format!("grep -rlw anna /run/lab/store/data/volumes/{stack}_rows || true");
+            let files = job.0.cluster.shell(ON, &search);
+            assert_eq!(!files.is_empty(), has_it, "{stack}: {files}");
+        }
         let former = "$(skep volume ls --cluster -q | grep outdated)";
         let removal = format!("skep volume rm --node node-1 {former}");
         job.ends("staging", &removal, 0, "staging_rows.outdated-");

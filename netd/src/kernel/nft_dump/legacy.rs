@@ -141,7 +141,8 @@ fn request(size: usize) -> Vec<u8> {
 #[expect(unsafe_code, reason = "nix has no socket option that also takes input")]
 fn get(socket: &OwnedFd, level: i32, option: i32, bytes: &mut [u8]) -> io::Result<()> {
     let mut length = libc::socklen_t::try_from(bytes.len()).map_err(io::Error::other)?;
-    let (socket, pointer) = (socket.as_raw_fd(), bytes.as_mut_ptr().cast());
+    let socket = socket.as_raw_fd();
+    let pointer = bytes.as_mut_ptr().cast();
     // SAFETY: the kernel accesses at most `length` bytes of the buffer, and both outlive the call.
     let result = unsafe { libc::getsockopt(socket, level, option, pointer, &raw mut length) };
     Ok(nix::errno::Errno::result(result).map(drop)?)
@@ -170,9 +171,12 @@ fn extension(bytes: &[u8]) -> Option<(String, &[u8], &[u8])> {
 fn parse(layout: &Layout, info: &[u8], bytes: &[u8]) -> Option<Table> {
     let of_hook = |list, hook| Some(u32::from_ne_bytes(field(info, list + 4 * hook)?) as usize);
     let policies = HOOKS.map(|hook| of_hook(POLICIES, hook));
-    let (mut entries, mut names, mut dropping) = (Vec::new(), Vec::new(), Vec::new());
+    let mut entries = Vec::new();
+    let mut names = Vec::new();
+    let mut dropping = Vec::new();
 
-    let (mut offset, mut chain) = (0, 0);
+    let mut offset = 0;
+    let mut chain = 0;
     while let Some(rest) = bytes.get(offset..).filter(|rest| !rest.is_empty()) {
         let own = rest.get(..short(rest, layout.target_offset + 2)?.into())?;
         let (tests, target) = own.split_at_checked(short(own, layout.target_offset)?.into())?;
