@@ -164,11 +164,7 @@ impl Worker {
         let (stopping, stop) = watch::channel(false);
         let (pointing, pointed) = watch::channel(None);
         let addressing = watch::Sender::new(config.address);
-        let (info, updates) = watch::channel(ClusterInfo {
-            managers: managers.clone(),
-            rival: config.aside,
-            ..ClusterInfo::default()
-        });
+        let (info, updates) = watch::channel(initial_info(&config, &managers));
         let disk_maintenance = disk_maintenance::run(&config, &store, &outbox, &seen, &exec);
         let streams = StreamServer::new(exec.shared(), updates.clone(), sources(&config, &agent));
         let transfer = TransferServer::new(
@@ -403,6 +399,15 @@ fn spawn_session(
             () = disk_maintenance => {}
         }
     })
+}
+
+/// Returns what is known of the cluster before the first session.
+fn initial_info(config: &Config, managers: &[SocketAddr]) -> ClusterInfo {
+    ClusterInfo {
+        managers: managers.to_vec(),
+        rival: config.aside,
+        ..ClusterInfo::default()
+    }
 }
 
 /// Returns the stored managers plus the additional ones.

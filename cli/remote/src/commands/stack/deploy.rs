@@ -63,11 +63,8 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
     } = match before_changes(options, rebuild::load(to, &args)).await {
         Ok(loaded) => loaded,
         Err(error) => {
-            return report(
-                &progress,
-                &args.stack.unwrap_or_default(),
-                &result_of_failure(error),
-            );
+            let stack = args.stack.unwrap_or_default();
+            return report(&progress, &stack, &result_of_failure(error));
         }
     };
     let Some(stack) = &project.name else {
@@ -100,13 +97,8 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         let deploying =
             build_and_release(&client, session, &args, wanted, builds, options, &release);
         let end = cancel::on_signal(Box::pin(deploying)).await;
-        if end.is_err()
-            && let Some(turn) = Turn::resume(session, stack, &release, None)
-        {
-            // If this fails, the turn expires.
-            tokio::time::timeout(CANCEL_TIMEOUT, turn.cancel())
-                .await
-                .unwrap_or_default();
+        if end.is_err() {
+            give_up_turn(session, stack, &release).await;
         }
         anyhow::Ok(end)
     };
@@ -122,6 +114,14 @@ pub(crate) async fn run(to: &TargetOptions, args: DeployArgs) -> anyhow::Result<
         &hints::with_build_advice(&end, summary(&end), &unbuilt),
     )?;
     Ok(ExitCode::from(end.code()))
+}
+
+/// If this fails, the turn expires.
+async fn give_up_turn(session: Session<'_>, stack: &str, release: &ReleaseOptions) {
+    if let Some(turn) = Turn::resume(session, stack, release, None) {
+        let cancelled = tokio::time::timeout(CANCEL_TIMEOUT, turn.cancel());
+        cancelled.await.unwrap_or_default();
+    }
 }
 
 /// Prints the result of a command, and returns its exit code.
