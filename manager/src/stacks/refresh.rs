@@ -82,11 +82,12 @@ fn starts_again(state: &State, restored: &str, member: &Member, service: &Servic
     if member.is_migration {
         return true;
     }
-    if member.name == restored
-        || service.spec.mode.is_job()
-        || history::runs_to_completion(state, service)
-    {
+    if service.spec.mode.is_job() || history::runs_to_completion(state, service) {
         return false;
+    }
+    if member.name == restored {
+        // It runs on the new data already, but only an update has its routes and its ports judged.
+        return state.is_routed(service.id) || !service.spec.ports.is_empty();
     }
 
     let container = &service.spec.task.container;

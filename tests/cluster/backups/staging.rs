@@ -350,6 +350,50 @@ fn a_refresh_fails_if_only_the_route_shows_the_wrong_password() {
 
 #[test]
 #[ignore = "slow tier"]
+fn a_refresh_judges_the_route_of_a_service_that_has_its_own_data() {
+    let job = Job::new();
+    job.0.write("app/page.sql", "");
+    job.0.write("app/migrate.sql", "");
+    job.0.write(
+        "app/index.cgi",
+        r"#!/bin/sh
+test $(cat /rows/owner) = $OWNER || printf 'Status: 500 Error\r\n'
+printf 'Content-Type: text/plain\r\n\r\n%s' $(cat /rows/owner)
+",
+    );
+    job.0.write(
+        "app/compose.yaml",
+        "services:
+  db:
+    build: .
+    user: '0'
+    init: true
+    command: [sh, -c, 'test -e /rows/owner || echo $$OWNER >/rows/owner; exec /app/busybox httpd -f -p 8000 -h /app']
+    environment: ['OWNER=${COMPOSE_PROJECT_NAME}']
+    volumes: [rows:/rows]
+    deploy: {update_config: {monitor: 1s}}
+    x-skep: {routes: ['http://${COMPOSE_PROJECT_NAME}.test']}
+volumes:
+  rows:
+",
+    );
+    for stack in ["prod", "staging"] {
+        job.succeeds(stack, &format!("skep stack deploy -q --build {stack}"));
+    }
+    job.succeeds("prod", "skep backup now prod_db");
+    job.0.ok("token update staging --allow backups=prod_db");
+
+    let forgetful = format!("{REFRESH} -- sh -c :");
+    job.ends("staging", &forgetful, 11, "on the restored data");
+    assert!(job.page("staging").starts_with("HTTP/1.0 500"));
+
+    let adapting = format!("{REFRESH} -- sh -c 'echo staging >/rows/owner'");
+    job.succeeds("staging", &adapting);
+    assert_eq!(job.page("staging"), "staging");
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn neither_a_promotion_nor_a_refresh_runs_a_migration_that_staging_has_rolled_back() {
     let job = Job::launch();
     job.0.ok("token update staging --allow backups=prod_db");
