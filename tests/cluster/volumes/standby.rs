@@ -425,9 +425,19 @@ fn sqlite_on_xfs_leaves_a_full_standby_node_and_fails_over_by_itself() {
 #[test]
 #[ignore = "slow tier"]
 fn a_large_table_under_writes_on_ext4_is_from_one_instant_in_its_copy() {
+    copies_a_large_table_under_writes("ext4");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_large_table_under_writes_on_xfs_is_from_one_instant_in_its_copy() {
+    copies_a_large_table_under_writes("xfs");
+}
+
+fn copies_a_large_table_under_writes(file_system: &str) {
     let files = tempfile::tempdir_in(packages::cache()).unwrap();
     let cluster = Cluster::up(SKEP, 1, 2);
-    mount_disk(&cluster, files.path(), "node-2", "ext4", "2G");
+    mount_disk(&cluster, files.path(), "node-2", file_system, "2G");
     cluster.until("all nodes are up", || cluster.ready() == 3);
     load_image(&cluster, &programs::postgres());
     let scene = Scene::new(cluster, &POSTGRES, "--mount source=wal,target=/tmp");

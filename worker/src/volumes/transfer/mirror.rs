@@ -462,8 +462,16 @@ impl<'a> Pass<'a> {
         let open = || level.open_entry(name, OFlags::RDWR | OFlags::CREATE);
         let mut copy = open()?;
         let about = copy.metadata()?;
+        let is_running = self.writers == Writers::Running;
+        let large_files = &mut self.mirror.large_files;
+        let clones = self.mirror.clones
+            && !(about.nlink() == 1
+                && about.len() > 0
+                && large_files.prefers_patch([&source, &copy], is_running)?);
+
         // Its other names may stand for other files by now.
-        if about.nlink() > 1 || self.mirror.clones && about.len() > 0 {
+        if about.nlink() > 1 || clones && about.len() > 0 {
+            large_files.forget(&node.path);
             tree::remove_at(&level.directory, name)?;
             let old = std::mem::replace(&mut copy, open()?);
             if self.mirror.replaced.len() < MAX_REPLACED {
@@ -472,9 +480,10 @@ impl<'a> Pass<'a> {
         }
 
         // Btrfs, for one, refuses files that are excluded from copy-on-write.
-        self.mirror.clones =
-            self.mirror.clones && rustix::fs::ioctl_ficlone(&copy, &source).is_ok();
-        if !self.mirror.clones {
+        if clones && rustix::fs::ioctl_ficlone(&copy, &source).is_err() {
+            self.mirror.clones = false;
+        }
+        if !(clones && self.mirror.clones) {
             self.update_content(node, &source, &copy)?;
         }
         copy_attributes(&source, &copy)?;

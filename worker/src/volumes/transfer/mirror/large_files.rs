@@ -1,4 +1,5 @@
-//! Lets the passes of a capture compare only the written parts of large files on ext4, which has no reflinks.
+//! Lets the passes of a capture compare only the written parts of large files. ext4 has no reflinks. On XFS, each clone
+//! splits a database's file into more extents, until the next one stops its writes for seconds.
 //!
 //! A file that is written through a mapping or with direct I/O is compared whole. In case a kernel has yet another way to
 //! write, a patched copy is verified after the freeze: it may differ from its source only where the trace has seen a later
@@ -83,10 +84,10 @@ struct Traces {
 }
 
 impl Traces {
-    fn start((device, copy): Inode, source_device: u64) -> io::Result<Self> {
+    fn start(source: &File, (device, copy): Inode) -> io::Result<Self> {
         Ok(Self {
-            device: source_device,
-            writes: WriteTrace::start(&format!("skep-{device}-{copy}"), source_device)?,
+            device: source.metadata()?.dev(),
+            writes: WriteTrace::start(&format!("skep-{device}-{copy}"), source)?,
             mappings: MappingTrace::start()?,
             // This comes last, so that the traces report what it misses.
             unseen: Some(open_files::with_unseen_writers()?),
@@ -189,8 +190,7 @@ impl LargeFiles {
         // One of the two was replaced.
         self.pairs
             .retain(|pair| pair.inodes[0] != inodes[0] && pair.inodes[1] != inodes[1]);
-        let has_room = self.is_on && self.pairs.len() < MAX_FILES;
-        if may_follow && has_room && about.len() >= MIN_SIZE && self.traces(source, inodes[1])? {
+        if may_follow && self.can_add(source, &about, inodes[1]) {
             self.pairs.push(Pair {
                 path: path.to_owned(),
                 source: source.try_clone()?,
@@ -205,6 +205,41 @@ impl LargeFiles {
         Ok(None)
     }
 
+    fn can_add(&mut self, source: &File, about: &Metadata, copy: Inode) -> bool {
+        let has_room = self.is_on && self.pairs.len() < MAX_FILES;
+        has_room && about.len() >= MIN_SIZE && self.traces(source, copy)
+    }
+
+    /// Whether an existing copy is to be patched, although it could be cloned. A frozen pass has no time to compare it whole.
+    pub(super) fn prefers_patch(
+        &mut self,
+        [source, copy]: [&File; 2],
+        is_running: bool,
+    ) -> io::Result<bool> {
+        if !self.is_on {
+            return Ok(false);
+        }
+        self.drain();
+        let about = source.metadata()?;
+        let inodes = [inode(&about), inode(&copy.metadata()?)];
+        if let Some(pair) = self.pairs.iter().find(|pair| pair.inodes == inodes) {
+            return Ok(
+                pair.is_traced(self.trace.as_ref()) && (is_running || pair.written.is_some())
+            );
+        }
+        let is_new = is_running && self.can_add(source, &about, inodes[1]);
+        Ok(is_new
+            && self
+                .trace
+                .as_ref()
+                .is_some_and(|traces| traces.shows_all_writes(inodes[0])))
+    }
+
+    /// Forgets a file whose copy a clone replaces.
+    pub(super) fn forget(&mut self, path: &Path) {
+        self.pairs.retain(|pair| pair.path != path);
+    }
+
     /// Takes back what [`Self::begin_update`] has returned for an update that has failed.
     pub(super) fn put_back(&mut self, path: &Path, ranges: Option<&[Range<u64>]>) {
         for pair in self.pairs.iter_mut().filter(|pair| pair.path == path) {
@@ -216,13 +251,12 @@ impl LargeFiles {
     }
 
     /// Starts the trace if it can report the writes to `source`.
-    fn traces(&mut self, source: &File, copy: Inode) -> io::Result<bool> {
-        let kind = rustix::fs::fstatfs(source)?.f_type;
-        if u32::try_from(kind).ok() != u32::try_from(libc::EXT4_SUPER_MAGIC).ok() {
-            return Ok(false);
+    fn traces(&mut self, source: &File, copy: Inode) -> bool {
+        if !WriteTrace::supports(source) {
+            return false;
         }
         if self.trace.is_none() {
-            let started = Traces::start(copy, source.metadata()?.dev());
+            let started = Traces::start(source, copy);
             self.trace = started
                 .inspect_err(|error| {
                     tracing::debug!(%error, "cannot trace writes, so each pass compares whole files");
@@ -230,7 +264,7 @@ impl LargeFiles {
                 .ok();
             self.is_on = self.trace.is_some();
         }
-        Ok(self.is_on)
+        self.is_on
     }
 
     /// Verifies the patched copies. Returns the paths of those that fail, which later passes compare whole.

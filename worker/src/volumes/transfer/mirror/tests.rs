@@ -516,3 +516,65 @@ fn a_write_that_the_trace_misses_fails_the_verification_and_reaches_the_next_cop
         assert!(large.mirror.verify(&|| Ok(())).unwrap());
     }
 }
+
+#[test]
+fn a_large_file_on_xfs_is_cloned_again_only_if_the_trace_cannot_follow_it() {
+    if !fs::read_to_string("/proc/filesystems")
+        .unwrap()
+        .contains("\txfs")
+    {
+        println!("SKIPPED the trace of writes on XFS: the kernel has not loaded it");
+        return;
+    }
+    let [disk, _] = directories();
+    let path = disk.path().to_owned();
+    // The mount ends with the thread.
+    let on_xfs = move || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+        shell(
+            &path,
+            "mount --make-rprivate /; truncate -s 1G image; mkfs.xfs -q image; mkdir xfs; mount -o loop image xfs
+             mkdir xfs/source xfs/staging; head -c 40M /dev/urandom >xfs/source/file",
+        );
+        let [source, staging] = ["xfs/source", "xfs/staging"].map(|name| path.join(name));
+        let mut mirror = Mirror {
+            clones: true,
+            ..Mirror::default()
+        };
+        let pass = |mirror: &mut Mirror, writers| {
+            let updated = mirror.update(&source, &staging, "copy".as_ref(), writers, &|| Ok(()));
+            updated.unwrap();
+            shell(&source, "cmp file ../staging/copy/file");
+            File::open(staging.join("copy/file")).unwrap()
+        };
+
+        let write = "dd if=/dev/urandom of=file bs=4k count=1 conv=notrunc";
+        let mapped = r#"python3 -c 'import mmap; file = open("file", "r+b"); mmap.mmap(file.fileno(), 0)[36864:36868] = b"rows"'"#;
+        let mut copy = pass(&mut mirror, Writers::Running);
+        for (writer, is_patched) in [
+            (write.to_owned(), true),
+            ("echo row >>file".to_owned(), true),
+            (format!("{write} seek=9 oflag=direct"), false),
+            (mapped.to_owned(), false),
+            ("fallocate -p -o 1000 -l 100 file".to_owned(), false),
+            (
+                "truncate -s 39M file; truncate -s 40M file".to_owned(),
+                false,
+            ),
+        ] {
+            mirror.track(&source);
+            shell(&source, &format!("{write} seek=100"));
+            pass(&mut mirror, Writers::Running);
+            shell(&source, &writer);
+            let before = std::mem::replace(&mut copy, pass(&mut mirror, Writers::Frozen));
+            assert_eq!(
+                before.metadata().unwrap().nlink() == 1,
+                is_patched,
+                "{writer}"
+            );
+            assert!(mirror.verify(&|| Ok(())).unwrap());
+            mirror.finish();
+        }
+    };
+    std::thread::spawn(on_xfs).join().unwrap();
+}

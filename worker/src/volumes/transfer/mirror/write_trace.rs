@@ -1,4 +1,4 @@
-//! Has the kernel report which bytes of files on ext4 are written; see its `Documentation/trace/ftrace.rst`.
+//! Has the kernel report which bytes of files on ext4 or XFS are written; see its `Documentation/trace/ftrace.rst`.
 //!
 //! Writes to a mapping cause no event, and direct I/O only one at its start.
 
@@ -6,16 +6,22 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::ops::Range;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::PathBuf;
 
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsmount, fsopen};
 use skep_fs::walk::by_descriptor;
 
 /// A write has one event before its bytes change, and one after. The last event stands for truncation and for holes.
-const EVENTS: &str = "ext4:ext4_write_begin ext4:ext4_da_write_begin ext4:ext4_write_end ext4:ext4_da_write_end \
-                      ext4:ext4_journalled_write_end ext4:ext4_es_remove_extent";
-/// The start of direct I/O. Its filter selects IOMAP_WRITE.
+const EXT4_EVENTS: &str = "ext4:ext4_write_begin ext4:ext4_da_write_begin ext4:ext4_write_end ext4:ext4_da_write_end \
+                           ext4:ext4_journalled_write_end ext4:ext4_es_remove_extent";
+/// A write needs no event at its end, because XFS lets a read wait for it.
+const XFS_EVENTS: &str = "xfs:xfs_file_buffered_write xfs:xfs_file_direct_write xfs:xfs_file_dax_write xfs:xfs_setattr \
+                          xfs:xfs_free_file_space xfs:xfs_insert_file_space xfs:xfs_reflink_remap_extent_dest";
+/// The types of statfs(2).
+const EXT4: u32 = 0xEF53;
+const XFS: u32 = 0x5846_5342;
+/// The start of direct I/O on ext4. Its filter selects IOMAP_WRITE.
 const DIRECT_EVENT: &str = "events/iomap/iomap_iter";
 /// For each processor. It holds the events of about 40,000 writes.
 const BUFFER_KIB: &str = "4096";
@@ -33,7 +39,7 @@ pub(super) enum Touched {
     Bytes(Range<u64>),
     /// In blocks of the file system.
     Blocks(Range<u64>),
-    /// A write has begun whose end the trace does not show.
+    /// It changes in a way that the trace does not show.
     Unknown,
 }
 
@@ -63,8 +69,15 @@ impl Drop for Instance {
 }
 
 impl WriteTrace {
-    /// Takes over an instance of that name, which a killed daemon has left.
-    pub(super) fn start(name: &str, device: u64) -> io::Result<Self> {
+    /// Whether the file system of a file has the events.
+    pub(super) fn supports(file: &File) -> bool {
+        matches!(file_system(file), Some(EXT4 | XFS))
+    }
+
+    /// Traces the file system of `sample`. Takes over an instance of that name, which a killed daemon has left.
+    pub(super) fn start(name: &str, sample: &File) -> io::Result<Self> {
+        let is_xfs = file_system(sample) == Some(XFS);
+        let device = sample.metadata()?.dev();
         let context = fsopen("tracefs", FsOpenFlags::FSOPEN_CLOEXEC)?;
         fsconfig_create(&context)?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;
@@ -78,21 +91,23 @@ impl WriteTrace {
 
         let file = |name| instance.path.join(name);
         let buffers = File::options().write(true).open(file("free_buffer"))?;
-        // The kernel's own form of a device number.
-        let device = rustix::fs::major(device) << 20 | rustix::fs::minor(device);
-        let direct = format!("dev == {device} && flags & 1");
-        fs::write(file(DIRECT_EVENT).join("filter"), direct)?;
         for (name, value) in [
             ("options/disable_on_free", "1"),
             // That would start each line with a name that the writer has chosen.
             ("options/context-info", "0"),
             ("buffer_size_kb", BUFFER_KIB),
-            ("set_event", EVENTS),
+            ("set_event", if is_xfs { XFS_EVENTS } else { EXT4_EVENTS }),
             ("tracing_on", "1"),
         ] {
             fs::write(file(name), value)?;
         }
-        fs::write(file(DIRECT_EVENT).join("enable"), "1")?;
+        if !is_xfs {
+            // The kernel's own form of a device number.
+            let device = rustix::fs::major(device) << 20 | rustix::fs::minor(device);
+            let filter = format!("dev == {device} && flags & 1");
+            fs::write(file(DIRECT_EVENT).join("filter"), filter)?;
+            fs::write(file(DIRECT_EVENT).join("enable"), "1")?;
+        }
         let mut options = File::options();
         options.read(true).custom_flags(libc::O_NONBLOCK);
         Ok(Self {
@@ -121,6 +136,10 @@ impl WriteTrace {
     }
 }
 
+fn file_system(file: &File) -> Option<u32> {
+    rustix::fs::fstatfs(file).ok()?.f_type.try_into().ok()
+}
+
 /// Returns `None` for any other line, such as the one that counts lost events.
 fn parse(line: &str) -> Option<(Inode, Touched)> {
     let mut words = line.split([' ', ',', ':', '[', '/', ')']).skip(1);
@@ -130,13 +149,20 @@ fn parse(line: &str) -> Option<(Inode, Touched)> {
             None => word.parse().ok(),
         })
     };
-    let [major, minor, inode, start, length] =
-        [number()?, number()?, number()?, number()?, number()?];
+    let [major, minor, inode] = [number()?, number()?, number()?];
     let device = rustix::fs::makedev(major.try_into().ok()?, minor.try_into().ok()?);
-    let range = start..start.checked_add(length)?;
-    let touched = match line.split_once(": dev ")?.0 {
+
+    let event = line.split_once(": dev ")?.0;
+    if event == "xfs_file_buffered_write" {
+        // The size of the file comes first.
+        number()?;
+    } else if !event.starts_with("ext4_") {
+        return Some(((device, inode), Touched::Unknown));
+    }
+    let start = number()?;
+    let range = start..start.checked_add(number()?)?;
+    let touched = match event {
         "ext4_es_remove_extent" => Touched::Blocks(range),
-        "iomap_iter" => Touched::Unknown,
         _ => Touched::Bytes(range),
     };
     Some(((device, inode), touched))
@@ -162,6 +188,11 @@ mod tests {
                 "iomap_iter: dev 254:1 ino 0xc pos 0x9000 length 0x1000 flags WRITE|DIRECT (0x11)",
                 Some(Touched::Unknown),
             ),
+            (
+                "xfs_file_buffered_write: dev 254:1 ino 0xc disize 0x9000 pos 0x2000 bytecount 0x64",
+                Some(Touched::Bytes(8192..8292)),
+            ),
+            ("xfs_setattr: dev 254:1 ino 0xc", Some(Touched::Unknown)),
             ("CPU:0 [LOST 123 EVENTS]", None),
         ] {
             assert_eq!(parse(line), expected.map(|touched| (inode, touched)));
