@@ -9,6 +9,7 @@ use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use skep_harness::cluster::{Cluster, pause};
 use skep_harness::{packages, programs};
+use skep_proto::option::StandbyOptions;
 
 use crate::cluster;
 use crate::report::{Line, shown};
@@ -41,7 +42,7 @@ struct Bench {
 impl Bench {
     /// Starts the database on node-2 and its client on the manager. Both workers have their volumes on a loop device.
     fn new(files: &Path, file_system: &str, gigabytes: u32) -> anyhow::Result<Self> {
-        let bench = Self {
+        let mut bench = Self {
             cluster: cluster::up(1, 2)?,
             case: format!("{gigabytes} GB on {file_system}"),
             requests: 0,
@@ -77,6 +78,9 @@ impl Bench {
             "--constraint node.role==manager --stop-signal TERM",
             CLIENT,
         )?;
+        // The second refresh makes the second generation.
+        bench.refresh()?;
+        bench.refresh()?;
         Ok(bench)
     }
 
@@ -208,8 +212,6 @@ impl Bench {
 
     /// Compares whole intervals of `--standby on` with the time before and after them.
     fn cost(&mut self) -> anyhow::Result<Line> {
-        self.refresh()?;
-        self.refresh()?;
         let before = self.rate_alone()?;
 
         self.skep("service update -d --standby on db")?;
@@ -236,6 +238,36 @@ impl Bench {
             ),
             format!("without refreshes {alone:.0}"),
             with_copy / alone,
+            "≥ 0.9 ×",
+        ))
+    }
+
+    /// Measures the transactions that one refresh costs, also in the minute after it. That needs no whole interval.
+    fn one_refresh(&mut self) -> anyhow::Result<Line> {
+        let before = self.rate_alone()?;
+        let since = Timestamp::now();
+        let elapsed = || Timestamp::now().duration_since(since).unsigned_abs();
+        self.refresh()?;
+        let duration = elapsed();
+        let during = self.rate_since(since)?;
+        pause(BASELINE);
+        let window = elapsed();
+        let with_recovery = self.rate_since(since)?;
+        let gap = self.gap_since(since)?;
+        let alone = f64::midpoint(before, self.rate_alone()?);
+
+        let cycle = window.max(duration + StandbyOptions::ON.interval_after(duration));
+        let mean = alone - (alone - with_recovery) * window.div_duration_f64(cycle);
+        Ok(self.line(
+            "transactions a second, from one refresh",
+            format!(
+                "{during:.0} during its {}, longest pause {}; {mean:.0} if spread over {}",
+                shown(duration),
+                shown(gap),
+                shown(cycle)
+            ),
+            format!("without refreshes {alone:.0}"),
+            mean / alone,
             "≥ 0.9 ×",
         ))
     }
@@ -393,18 +425,30 @@ fn changed_pages(new: &Path, old: &Path) -> anyhow::Result<u32> {
     Ok(pages)
 }
 
+type Figure = fn(&mut Bench) -> anyhow::Result<Line>;
+
+/// In their order, with the names for `SKEP_BENCH_FIGURES`. The promotion needs the switch.
+const FIGURES: [(&str, Figure); 6] = [
+    ("refresh", Bench::one_refresh),
+    ("cost", Bench::cost),
+    ("sent", Bench::sent),
+    ("idle", Bench::idle),
+    ("switch", Bench::switch),
+    ("promotion", Bench::promotion),
+];
+
 /// Needs `mkfs.xfs`, and five times the size of the database on the disk.
 pub fn measure(file_system: &str, lines: &mut Vec<Line>) -> anyhow::Result<()> {
     let gigabytes = cluster::size("SKEP_BENCH_GB")?.unwrap_or(1);
     let files = tempfile::tempdir_in(packages::cache())?;
     let mut bench = Bench::new(files.path(), file_system, gigabytes)?;
-    for figure in [
-        Bench::cost,
-        Bench::sent,
-        Bench::idle,
-        Bench::switch,
-        Bench::promotion,
-    ] {
+    let chosen = std::env::var("SKEP_BENCH_FIGURES").ok();
+    let is_chosen = |name: &str| {
+        chosen
+            .as_ref()
+            .is_none_or(|list| list.split(',').any(|item| item == name))
+    };
+    for (_, figure) in FIGURES.into_iter().filter(|(name, _)| is_chosen(name)) {
         let line = figure(&mut bench)?;
         eprintln!("{}: {}; {}", line.what, line.measured, line.floor);
         lines.push(line);

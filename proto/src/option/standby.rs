@@ -66,17 +66,28 @@ pub struct StandbyOptions {
 }
 
 impl StandbyOptions {
+    /// What `--standby on` stands for.
+    pub const ON: Self = Self {
+        interval: DEFAULT_INTERVAL,
+        is_adaptive: true,
+        failover: None,
+    };
+
     pub(super) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
         let text = STANDBY.value(labels)?;
-        let is_adaptive = ON.contains(&text);
+        let fixed = |interval| Self {
+            interval,
+            is_adaptive: false,
+            failover: None,
+        };
+        let options = if ON.contains(&text) {
+            Self::ON
+        } else {
+            fixed(duration(text)?)
+        };
         Some(Self {
-            interval: if is_adaptive {
-                DEFAULT_INTERVAL
-            } else {
-                duration(text)?
-            },
-            is_adaptive,
             failover: STANDBY_FAILOVER.value(labels).and_then(duration),
+            ..options
         })
     }
 

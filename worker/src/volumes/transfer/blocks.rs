@@ -6,6 +6,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
+use std::rc::Rc;
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
@@ -14,7 +15,7 @@ use skep_proto::wire;
 
 use super::hashes::hash;
 use super::pages::PageHashes;
-use super::parallel;
+use super::parallel::BlockReader;
 use super::read::ENTRY_COST;
 use super::write::ZERO_PAGE;
 use super::{BLOCK, interrupted};
@@ -48,6 +49,7 @@ pub(in crate::volumes) fn list_tree(
 ) -> Result<(), VolumeError> {
     let mut lister = Lister {
         emit,
+        reader: Rc::new(BlockReader::new(hash)),
         blocks: Vec::new(),
         done: 0,
         reported: 0,
@@ -60,6 +62,7 @@ pub(in crate::volumes) fn list_tree(
 
 struct Lister<'a> {
     emit: &'a mut dyn FnMut(wire::ListBlocksResponse) -> io::Result<()>,
+    reader: Rc<BlockReader<u128>>,
     blocks: Vec<wire::BlockHash>,
     done: u64,
     /// The value of `done` in the last response.
@@ -100,7 +103,7 @@ impl Lister<'_> {
         let file = options.read(true).write(true).open(by_descriptor(handle))?;
         let path_hash = hash(path.as_os_str().as_bytes()).to_be_bytes();
         let (page_size, mut data_end) = (ZERO_PAGE.len() as u64, 0);
-        parallel::read_blocks(&file, about.len(), hash, &mut |block, content| {
+        Rc::clone(&self.reader).read(&file, about.len(), &mut |block, content| {
             for (number, page) in (0u64..).zip(block.bytes.chunks(ZERO_PAGE.len())) {
                 if *page != ZERO_PAGE[..page.len()] {
                     let start = block.index * BLOCK + number * page_size;
@@ -113,7 +116,7 @@ impl Lister<'_> {
                     path_hash: path_hash.to_vec(),
                     index: block.index,
                     content_hash: content.to_be_bytes().to_vec(),
-                    page_hashes: PageHashes::of(&block.bytes).to_wire(),
+                    page_hashes: PageHashes::of(block.bytes).to_wire(),
                 });
             }
             self.advance(BLOCK.min(about.len()))

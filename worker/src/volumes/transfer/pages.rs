@@ -8,6 +8,7 @@ use skep_proto::wire;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::BLOCK;
+use super::parallel::Block;
 
 /// The page of SQLite, and the smallest hole that common file systems store.
 pub(super) const PAGE: usize = 4096;
@@ -41,9 +42,9 @@ impl PageHashes {
     }
 
     /// Returns the parts of `block`, which has these hashes, that differ from a block with the hashes `old`.
-    pub(super) fn changes(&self, old: &Self, block: wire::FileBlock) -> Vec<wire::FileBlock> {
+    pub(super) fn changes(&self, old: &Self, block: Block<'_>) -> Vec<wire::FileBlock> {
         if self.0.is_empty() || old.0.is_empty() {
-            return vec![block];
+            return vec![block.to_wire()];
         }
 
         let mut parts: Vec<wire::FileBlock> = Vec::new();

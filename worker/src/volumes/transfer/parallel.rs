@@ -2,9 +2,12 @@
 
 use std::fs::File;
 use std::io;
+use std::mem::take;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
+use parking_lot::Mutex;
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 use skep_proto::wire;
@@ -39,30 +42,60 @@ pub(super) fn join<T: Send>(
     })
 }
 
-/// Reads the next block that is no hole. A block of zeros has no bytes.
-fn next_block(file: &File, offset: &mut u64, size: u64) -> io::Result<Option<wire::FileBlock>> {
-    let Some(index) = next_index(file, *offset)? else {
-        return Ok(None);
-    };
-    let start = index * BLOCK;
-    if start >= size {
-        return Ok(None);
+/// A block of a file. One of zeros has no bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Block<'a> {
+    pub(super) index: u64,
+    pub(super) bytes: &'a [u8],
+}
+
+impl Block<'_> {
+    pub(super) fn to_wire(self) -> wire::FileBlock {
+        wire::FileBlock {
+            index: self.index,
+            bytes: self.bytes.to_vec(),
+            offset: 0,
+        }
     }
-    *offset = start.saturating_add(BLOCK);
-    let mut bytes = vec![0; usize::try_from(BLOCK.min(size - start)).map_err(io::Error::other)?];
-    match file.read_exact_at(&mut bytes, start) {
-        // The file was truncated meanwhile, so the next pass reads it again.
-        Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
-        other => other?,
+}
+
+/// The blocks of one stripe. The buffer is reused, because the kernel takes as long to provide a page as its hash does.
+struct Stripe<T> {
+    buffer: Vec<u8>,
+    /// Each block's index, its place in the buffer, and its hash.
+    blocks: Vec<(u64, Range<usize>, T)>,
+}
+
+impl<T> Stripe<T> {
+    /// Reads the blocks in `range` that are no holes.
+    fn read(&mut self, file: &File, range: Range<u64>, hash: fn(&[u8]) -> T) -> io::Result<()> {
+        let mut offset = range.start;
+        let mut used = 0;
+        while offset < range.end
+            && let Some(index) = next_index(file, offset)?
+            && index * BLOCK < range.end
+        {
+            let start = index * BLOCK;
+            offset = start.saturating_add(BLOCK);
+            let length = usize::try_from(BLOCK.min(range.end - start)).map_err(io::Error::other)?;
+            if self.buffer.len() < used + length {
+                self.buffer.resize(used + length, 0);
+            }
+
+            let bytes = &mut self.buffer[used..used + length];
+            match file.read_exact_at(bytes, start) {
+                // The file was truncated meanwhile, so the next pass reads it again.
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => break,
+                other => other?,
+            }
+            let is_zeros = bytes[0] == 0 && bytes[1..] == bytes[..length - 1];
+            let place = used..used + if is_zeros { 0 } else { length };
+            used = place.end;
+            let hash = hash(&self.buffer[place.clone()]);
+            self.blocks.push((index, place, hash));
+        }
+        Ok(())
     }
-    if bytes.first() == Some(&0) && bytes[1..] == bytes[..bytes.len() - 1] {
-        bytes.clear();
-    }
-    Ok(Some(wire::FileBlock {
-        index,
-        bytes,
-        offset: 0,
-    }))
 }
 
 /// Returns the index of the first block from `offset` on that is no hole.
@@ -73,38 +106,63 @@ fn next_index(file: &File, offset: u64) -> io::Result<Option<u64>> {
     }
 }
 
-/// Passes each block that is no hole to `each`, ascending and with what `hash` makes of its bytes.
-pub(super) fn read_blocks<T: Send>(
-    file: &File,
-    size: u64,
+/// Reads files in blocks.
+pub(super) struct BlockReader<T> {
     hash: fn(&[u8]) -> T,
-    each: &mut dyn FnMut(wire::FileBlock, T) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut start = 0;
-    while start < size
-        && let Some(index) = next_index(file, start)?
-    {
-        start = index * BLOCK;
-        let stripe = |number: u64| {
-            let mut offset = start + number * STRIPE;
-            let end = size.min(offset + STRIPE);
-            let mut blocks = Vec::new();
-            while offset < end
-                && let Some(block) = next_block(file, &mut offset, end)?
-            {
-                let hash = hash(&block.bytes);
-                blocks.push((block, hash));
-            }
-            Ok(blocks)
-        };
+    /// One for each thread.
+    stripes: Vec<Mutex<Stripe<T>>>,
+}
 
-        let threads = (size.saturating_sub(start) / STRIPE).clamp(1, *THREADS);
-        for (block, hash) in join(threads, || stripe(0), &stripe)?.into_iter().flatten() {
-            each(block, hash)?;
+impl<T: Send> BlockReader<T> {
+    pub(super) fn new(hash: fn(&[u8]) -> T) -> Self {
+        let empty = |_| {
+            Mutex::new(Stripe {
+                buffer: Vec::new(),
+                blocks: Vec::new(),
+            })
+        };
+        Self {
+            hash,
+            stripes: (0..*THREADS).map(empty).collect(),
         }
-        start += threads * STRIPE;
     }
-    Ok(())
+
+    /// Passes each block that is no hole to `each`, ascending and with its hash.
+    pub(super) fn read(
+        &self,
+        file: &File,
+        size: u64,
+        each: &mut dyn FnMut(Block<'_>, T) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut start = 0;
+        while start < size
+            && let Some(index) = next_index(file, start)?
+        {
+            start = index * BLOCK;
+            let read = |number: u64| {
+                let first = start + number * STRIPE;
+                let stripe = usize::try_from(number).map_err(io::Error::other)?;
+                let range = first..size.min(first + STRIPE);
+                self.stripes[stripe].lock().read(file, range, self.hash)
+            };
+            let threads = (size.saturating_sub(start) / STRIPE).clamp(1, *THREADS);
+            let result = join(threads, || read(0), &read);
+
+            // Taken before any error ends the loop, so that the next file finds none of them.
+            let stripes = self.stripes.iter();
+            let blocks = Vec::from_iter(stripes.map(|stripe| take(&mut stripe.lock().blocks)));
+            result?;
+            for (stripe, blocks) in self.stripes.iter().zip(blocks) {
+                let buffer = &stripe.lock().buffer;
+                for (index, place, hash) in blocks {
+                    let bytes = &buffer[place];
+                    each(Block { index, bytes }, hash)?;
+                }
+            }
+            start += threads * STRIPE;
+        }
+        Ok(())
+    }
 }
 
 #[cfg(test)]
@@ -112,31 +170,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_threads_find_the_same_blocks_as_one_reader() {
+    fn the_threads_find_each_block_that_has_data() {
         let file = tempfile::tempfile().unwrap();
-        for offset in [
+        let far = 1 << 40;
+        let offsets = [
             5,
-            STRIPE - 1,
+            STRIPE - 8,
+            STRIPE,
             2 * STRIPE + 7,
             5 * STRIPE,
-            1 << 40,
-            (1 << 40) + STRIPE,
-        ] {
+            far,
+            far + STRIPE,
+        ];
+        for offset in offsets {
             file.write_all_at(&offset.to_be_bytes(), offset).unwrap();
         }
-        let size = file.metadata().unwrap().len();
-        let mut offset = 0;
-        let expected = Vec::from_iter(std::iter::from_fn(|| {
-            next_block(&file, &mut offset, size).unwrap()
-        }));
 
-        let mut found = Vec::new();
-        let mut note = |block: wire::FileBlock, length: usize| {
-            assert_eq!(length, block.bytes.len());
-            found.push(block);
+        let mut expected = offsets.into_iter();
+        let mut check = |block: Block<'_>, length: usize| {
+            let offset = expected.next().unwrap();
+            assert_eq!((block.index, length), (offset / BLOCK, block.bytes.len()));
+            let inside = usize::try_from(offset % BLOCK).unwrap();
+            assert_eq!(block.bytes[inside..][..8], offset.to_be_bytes());
             Ok(())
         };
-        read_blocks(&file, size, <[u8]>::len, &mut note).unwrap();
-        assert!(found == expected && found.len() == 7, "{}", found.len());
+        let size = file.metadata().unwrap().len();
+        BlockReader::new(<[u8]>::len)
+            .read(&file, size, &mut check)
+            .unwrap();
+        assert_eq!(expected.next(), None);
     }
 }

@@ -1,14 +1,15 @@
 //! Reads a volume as a sequence of entries, for its size, its digest or a transfer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fs::{File, Metadata};
 use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aws_lc_rs::digest::{Context, SHA256};
+use aws_lc_rs::digest::{Context, Digest, SHA256};
 use prost::Message;
 use skep_fs::attributes::{Attributes, Xattrs};
 use skep_fs::walk::{Node, Visit};
@@ -19,8 +20,9 @@ use tokio_util::sync::CancellationToken;
 use super::hashes::{self, FileHasher, FileHashes, Stamp, hash, sha256, shorten};
 use super::open_files::OpenFiles;
 use super::pages::{MAX_PAGED_BYTES, PageHashes};
-use super::sent::{Sent, SentBlock, SentFile};
-use super::{BLOCK, Verification, interrupted, is_copied, parallel};
+use super::parallel::{Block, BlockReader};
+use super::sent::{MIN_RENAMED_SIZE, Sent, SentBlock, SentFile};
+use super::{BLOCK, Verification, interrupted, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
 use crate::volumes::record::{Record, VolumeDir};
@@ -256,28 +258,35 @@ struct Changes<'a> {
 }
 
 struct Walker<'a> {
+    root: &'a Path,
     purpose: Purpose<'a>,
     done: &'a AtomicU64,
     cancelled: &'a CancellationToken,
     emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
     sent: Sent,
     open_files: OpenFiles,
+    reader: Rc<BlockReader<Digest>>,
+    /// The hashes of the paths whose files the target has renamed in this pass.
+    taken_names: HashSet<u128>,
 }
 
 fn walk<'a>(
-    root: &Path,
+    root: &'a Path,
     purpose: Purpose<'a>,
     (done, cancelled): (&'a AtomicU64, &'a CancellationToken),
     emit: &'a mut dyn FnMut(Entry) -> io::Result<()>,
 ) -> io::Result<Sent> {
     done.store(0, Ordering::Relaxed);
     let mut walker = Walker {
+        root,
         purpose,
         done,
         cancelled,
         emit,
         sent: Sent::default(),
         open_files: OpenFiles::default(),
+        reader: Rc::new(BlockReader::new(sha256)),
+        taken_names: HashSet::new(),
     };
     super::visit(Node::directory(root)?, &mut |node, visit| {
         walker.visit(node, visit)
@@ -342,11 +351,11 @@ impl Walker<'_> {
         &mut self,
         file: &File,
         about: &Metadata,
-        hash: fn(&[u8]) -> T,
-        mut each: impl FnMut(&mut Self, wire::FileBlock, T) -> io::Result<()>,
+        reader: &BlockReader<T>,
+        mut each: impl FnMut(&mut Self, Block<'_>, T) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut left = disk_usage(about);
-        parallel::read_blocks(file, about.len(), hash, &mut |block, hash| {
+        reader.read(file, about.len(), &mut |block, hash| {
             let step = left.min(BLOCK);
             left -= step;
             self.advance(step)?;
@@ -364,8 +373,8 @@ impl Walker<'_> {
         self.read_blocks(
             &file,
             &node.about,
-            |_| (),
-            |walker, block, ()| (walker.emit)(Entry::Block(block)),
+            &BlockReader::new(|_| ()),
+            |walker, block, ()| (walker.emit)(Entry::Block(block.to_wire())),
         )?;
         (self.emit)(Entry::Close(attributes_of_open(&node.about, &file)?))
     }
@@ -379,7 +388,7 @@ impl Walker<'_> {
             content
         } else {
             let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
-            self.read_blocks(&file, about, sha256, |_, block, hash| {
+            self.read_blocks(&file, about, &Rc::clone(&self.reader), |_, block, hash| {
                 hasher.add(block.index, &hash);
                 Ok(())
             })?;
@@ -397,7 +406,12 @@ impl Walker<'_> {
             hash(node.path.as_os_str().as_bytes()),
             Stamp::of(&node.about),
         );
-        let (old, content) = (before.files.get(&key), before.hashes.get(stamp));
+        // A patch under a name that a rename has taken would change the renamed file too.
+        let old = before
+            .files
+            .get(&key)
+            .filter(|_| !self.taken_names.contains(&key));
+        let content = before.hashes.get(stamp);
         let is_unchanged = |old: &&SentFile| {
             old.stamp == Some(stamp) && (changes.trusts_times || content.is_some())
         };
@@ -409,11 +423,75 @@ impl Walker<'_> {
             (self.emit)(Entry::Keep(name))?;
             self.advance(disk_usage(&node.about))?;
             old.clone()
+        } else if old.is_none()
+            && let Some(renamed) = self.emit_rename(node, &name, before)?
+        {
+            renamed
         } else {
             self.emit_changed_blocks(node, name, old, changes.sends_pages)?
         };
+        self.sent.note_name(node, &new);
         self.sent.files.insert(key, new);
         Ok(())
+    }
+
+    /// Has the target rename its copy, if a new file is one that has left another name in the same directory. PostgreSQL
+    /// renames up to a gigabyte of WAL when it stops.
+    fn emit_rename(
+        &mut self,
+        node: &Node,
+        name: &[u8],
+        before: &Sent,
+    ) -> io::Result<Option<SentFile>> {
+        if node.about.len() < MIN_RENAMED_SIZE {
+            return Ok(None);
+        }
+        let (file, about) = (node.open()?, &node.about);
+        let attributes = hash(&attributes_of_open(about, &file)?.encode_to_vec());
+        let Some((path, old)) = before.lookalike(node, attributes) else {
+            return Ok(None);
+        };
+        // The target keeps the old name until it leaves the directory, unless this pass says something about it.
+        let is_gone = self
+            .root
+            .join(path)
+            .symlink_metadata()
+            .is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        let key = hash(path.as_os_str().as_bytes());
+        if !is_gone || self.sent.files.contains_key(&key) || self.taken_names.contains(&key) {
+            return Ok(None);
+        }
+
+        let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
+        let stamp = hashes::is_settled(about).then(|| Stamp::of(about));
+        let mut blocks = Vec::new();
+        Rc::clone(&self.reader).read(&file, about.len(), &mut |block, hash| {
+            if !block.bytes.is_empty() {
+                hasher.add(block.index, &hash);
+                blocks.push((block.index, shorten(&hash)));
+            }
+            self.advance(0)
+        })?;
+        if !old
+            .blocks
+            .iter()
+            .map(|block| (block.index, block.hash))
+            .eq(blocks)
+        {
+            return Ok(None);
+        }
+
+        hasher.finish(&mut self.sent.hashes);
+        self.taken_names.insert(key);
+        self.advance(disk_usage(about))?;
+        (self.emit)(Entry::Link(wire::HardLink {
+            name: name.to_vec(),
+            first: path.as_os_str().as_bytes().to_vec(),
+        }))?;
+        Ok(Some(SentFile {
+            stamp,
+            ..old.clone()
+        }))
     }
 
     /// Reads a file, and emits what the target lacks. A copy that needs nothing is left alone, so that the target's hash of
@@ -444,25 +522,30 @@ impl Walker<'_> {
             (walker.emit)(entry)
         };
 
-        self.read_blocks(&file, about, sha256, |walker, block, hash| {
-            let index = block.index;
-            hasher.add(index, &hash);
-            let hash = shorten(&hash);
-            let known = old.and_then(|old| old.block(index));
-            if let Some(same) = known.filter(|known| known.hash == hash) {
-                new.blocks.push(same.clone());
-                return Ok(());
-            }
+        self.read_blocks(
+            &file,
+            about,
+            &Rc::clone(&self.reader),
+            |walker, block, hash| {
+                let index = block.index;
+                hasher.add(index, &hash);
+                let hash = shorten(&hash);
+                let known = old.and_then(|old| old.block(index));
+                if let Some(same) = known.filter(|known| known.hash == hash) {
+                    new.blocks.push(same.clone());
+                    return Ok(());
+                }
 
-            let pages = PageHashes::of(if sends_pages { &block.bytes } else { &[] });
-            let parts = match known {
-                Some(known) => pages.changes(&known.pages, block),
-                None => vec![block],
-            };
-            new.blocks.push(SentBlock { index, hash, pages });
-            let mut entries = parts.into_iter().map(Entry::Block);
-            entries.try_for_each(|entry| emit_inside(walker, entry))
-        })?;
+                let pages = PageHashes::of(if sends_pages { block.bytes } else { &[] });
+                let parts = match known {
+                    Some(known) => pages.changes(&known.pages, block),
+                    None => vec![block.to_wire()],
+                };
+                new.blocks.push(SentBlock { index, hash, pages });
+                let mut entries = parts.into_iter().map(Entry::Block);
+                entries.try_for_each(|entry| emit_inside(walker, entry))
+            },
+        )?;
         hasher.finish(&mut self.sent.hashes);
 
         // These have become zeros.

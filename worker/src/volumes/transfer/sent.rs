@@ -1,17 +1,25 @@
 //! What the source of a transfer knows about the target's copy.
 
 use std::collections::HashMap;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
 
+use skep_fs::walk::Node;
 use skep_proto::wire;
 
-use super::hashes::{FileHashes, Stamp};
+use super::hashes::{FileHashes, Stamp, hash};
 use super::pages::PageHashes;
+
+/// A smaller file is sent again after a rename, which saves the memory for its name.
+pub(super) const MIN_RENAMED_SIZE: u64 = 256 << 10;
 
 /// What the source remembers of a pass.
 #[derive(Default)]
 pub(crate) struct Sent {
     /// What the target has, by hash of the path. Hashes are short because the digest of the whole volume is the proof.
     pub(super) files: HashMap<u128, SentFile>,
+    /// The paths of the larger ones, by what a rename keeps: the directory and the attributes.
+    paths: HashMap<u128, PathBuf>,
     /// Of the source's own files.
     pub(super) hashes: FileHashes,
     /// The target has said that it takes parts of a block.
@@ -44,7 +52,29 @@ impl SentFile {
     }
 }
 
+fn rename_key(node: &Node, attributes: u128) -> u128 {
+    let directory = node.path.parent().unwrap_or(Path::new(""));
+    hash(&[&attributes.to_be_bytes(), directory.as_os_str().as_bytes()].concat())
+}
+
 impl Sent {
+    /// Lets the next pass find a file under another name.
+    pub(super) fn note_name(&mut self, node: &Node, file: &SentFile) {
+        if let Some(attributes) = file.attributes
+            && node.about.len() >= MIN_RENAMED_SIZE
+        {
+            self.paths
+                .insert(rename_key(node, attributes), node.path.clone());
+        }
+    }
+
+    /// Returns a file that the target has in the directory of `node`, with these attributes.
+    pub(super) fn lookalike(&self, node: &Node, attributes: u128) -> Option<(&Path, &SentFile)> {
+        let path = self.paths.get(&rename_key(node, attributes))?;
+        let file = self.files.get(&hash(path.as_os_str().as_bytes()))?;
+        (file.attributes == Some(attributes)).then_some((path, file))
+    }
+
     /// Adds the blocks that the target has listed. A wrong or missing one makes the verification fail at worst.
     pub(crate) fn add(&mut self, listed: &wire::ListBlocksResponse) {
         self.accepts_pages = listed.accepts_pages;

@@ -231,6 +231,27 @@ fn every_kind_of_file_and_change_arrives() {
 }
 
 #[test]
+fn a_renamed_file_is_not_sent_again() {
+    let mut rig = Rig::new();
+    let source = rig.content("source");
+    shell(
+        &source,
+        "mkdir wal; for name in 1 2 3; do head -c 1M /dev/urandom >wal/$name; sleep 0.02; done",
+    );
+    assert_eq!(rig.pass(false), (false, 3 << 20));
+
+    // The third keeps its size and its time, and gets other content.
+    let other = "head -c 1M /dev/urandom >wal/6; touch -r wal/3 wal/6; rm wal/3";
+    shell(&source, &format!("mv wal/1 wal/4; mv wal/2 wal/0; {other}"));
+    assert_eq!(rig.pass(false), (false, 1 << 20));
+
+    shell(&source, "mv wal/4 wal/7");
+    rig.source.seal("rows", &rig.party).unwrap();
+    assert_eq!(rig.pass(true), (true, 0));
+    rig.assert_equal();
+}
+
+#[test]
 fn holes_smaller_than_a_block_stay_holes() {
     let mut rig = Rig::new();
     let file = fs::File::create(rig.content("source").join("sparse")).unwrap();
