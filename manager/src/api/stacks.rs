@@ -171,9 +171,12 @@ impl Stacks for Control {
             .plan_rollback_to
             .map(|number| plan_rollback(&state, stack, number));
         let migrations = services().filter(|service| state.is_migration(service));
-        let pinned = services().filter(|service| {
-            let written = state.spec_in_force(service).labels.get(STACK_IMAGE_LABEL);
-            written.is_some_and(|name| name.contains('@')) && !access.is_for_services()
+        let pinned = services().filter_map(|service| {
+            let written = state.spec_in_force(service).labels.get(STACK_IMAGE_LABEL)?;
+            let (name, _) = written
+                .split_once('@')
+                .filter(|_| !access.is_for_services())?;
+            Some((service.spec.name.clone(), name.to_owned()))
         });
         let in_force = refresh::in_force(&state, stack).into_iter();
         let members = in_force.flat_map(|release| &release.spec.members);
@@ -190,7 +193,7 @@ impl Stacks for Control {
             migrations: migrations
                 .map(|service| service.spec.name.clone())
                 .collect(),
-            pinned: pinned.map(|service| service.spec.name.clone()).collect(),
+            pinned: pinned.collect(),
             builds: builds.collect(),
             members: members.map(|member| member.name.clone()).collect(),
             volumes,

@@ -22,6 +22,7 @@ pub(super) mod regression;
 mod revise;
 mod revoked;
 mod rollback_target;
+pub(super) mod rotation;
 mod start_order;
 pub(crate) mod version;
 

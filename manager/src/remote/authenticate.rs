@@ -44,7 +44,7 @@ pub enum AuthError {
     Suspended(String),
     /// The token has expired.
     #[error(
-        "token \"{name}\" has expired: it was valid until {ago} ago; renew it on a manager with: skep token update {name} --expires DURATION"
+        "token \"{name}\" has expired ({ago} ago); renew it on a manager with: skep token update {name} --expires DURATION"
     )]
     Expired {
         /// Its name.

@@ -92,8 +92,7 @@ fn a_token_authenticates_until_it_expires() {
     assert!(verify_token(&state(None), &good, at(u64::from(u32::MAX))).is_ok());
     let over = verify_token(&state(Some(at(90))), &good, at(190)).expect_err("over");
     assert!(
-        over.to_string()
-            .contains("\"ci\" has expired: it was valid until 1m40s ago"),
+        over.to_string().contains("\"ci\" has expired (1m40s ago)"),
         "{over}"
     );
 }

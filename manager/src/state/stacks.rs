@@ -39,8 +39,8 @@ pub(crate) struct Member {
     pub is_migration: bool,
     /// Others depend on it, and none requires it. Its failure is not rolled back with the stack.
     pub is_optional: bool,
-    /// Set if the deploy builds its image: the hashes of the arguments and the target, which a promotion compares.
-    pub build: Option<Vec<u32>>,
+    /// Set if the deploy builds its image: the hashes of the settings that a promotion compares, by their keys.
+    pub build: Option<BTreeMap<String, u32>>,
 }
 
 /// A service that has to be ready before another one changes.
@@ -335,6 +335,11 @@ impl State {
         let stack = service.spec.labels.get(STACK_LABEL);
         let releases = stack.map_or(&[][..], |stack| self.releases(stack));
         releases.iter().rev().filter(|release| release.number > 0)
+    }
+
+    /// Whether a release is changing the stack of a service.
+    pub(crate) fn has_active_release(&self, service: &Service) -> bool {
+        self.releases_of(service).any(|release| release.is_active())
     }
 
     /// Whether the last release that names a service has it as a migration.

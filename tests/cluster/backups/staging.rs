@@ -425,6 +425,8 @@ fn neither_a_promotion_nor_a_refresh_runs_a_migration_that_staging_has_rolled_ba
         "staging",
         "skep stack deploy -q -c compose.yaml -c prod.yaml staging",
     );
+    let without = "skep stack deploy -q --images-from staging prod";
+    job.ends("prod", without, 15, "was built with another build.args.B");
     job.succeeds("prod", deploy);
     assert_eq!(job.page("prod"), "v3|anna");
 }
@@ -465,4 +467,29 @@ skep secret rotate --rolling staging_database_url staging.url
 
     let old = "skep exec prod_web psql postgres://app_a:prod-secret@db/postgres -c ''";
     job.ends("prod", old, 2, "password authentication failed");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_rotation_to_a_wrong_password_is_undone_despite_a_health_check_and_in_scheduled_jobs() {
+    let job = Job::launch();
+    job.0.write(
+        "app/more.yaml",
+        r#"services:
+  web: {healthcheck: {test: ':', interval: 1s}}
+  report:
+    build: .
+    secrets: [database_url]
+    command: [sh, -c, 'psql "$$(cat /run/secrets/database_url)" -c ""']
+    restart: 'no'
+    x-skep: {schedule: '@yearly'}
+"#,
+    );
+    let deploy = "skep stack deploy -q --build -c compose.yaml -c more.yaml staging";
+    job.succeeds("staging", deploy);
+
+    let rotation = "printf 'postgres://app_a:typo@db/postgres' | skep secret rotate --rolling staging_database_url -";
+    job.ends("staging", rotation, 10, "with 500");
+    assert_eq!(job.page("staging"), "");
+    job.succeeds("staging", "skep job run staging_report");
 }

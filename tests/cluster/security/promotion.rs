@@ -183,6 +183,15 @@ echo 'ENV VERSION=2' >>app/Dockerfile; {deploy} --build test
 export A=2; {deploy} live; skep-tested exec live_web sh -c 'echo version $VERSION with $A'"
     );
     job.prints(&script, "version 1 with 2");
+
+    // Each stack has a name of its own, and production's still stands for an earlier build.
+    let script = format!(
+        "sed -i 's|localhost/site|localhost/$COMPOSE_PROJECT_NAME/site|' app/site.yml
+export A=3; {deploy} --build live
+echo 'ENV VERSION=3' >>app/Dockerfile; {deploy} --build test; {deploy} --images-from test live
+export A=4; {deploy} live; skep-tested exec live_web sh -c 'echo version $VERSION with $A'"
+    );
+    job.prints(&script, "version 3 with 4");
 }
 
 #[test]

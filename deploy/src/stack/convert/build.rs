@@ -74,19 +74,34 @@ pub struct ServiceBuild {
 }
 
 impl ServiceBuild {
-    /// Returns the key of each argument and of the target, with a hash of that setting. It is too short to reveal a value.
-    pub fn settings(&self) -> impl Iterator<Item = (String, u32)> {
-        let args = self.args.iter();
-        let args = args.map(|(name, value)| (format!("build.args.{name}"), value));
-        let target = self
-            .target
+    /// Returns the keys that decide what is built from the sources, each with a short hash of its value.
+    pub fn settings(&self) -> BTreeMap<String, u32> {
+        let dockerfile = self
+            .dockerfile
+            .as_deref()
+            .map(|name| name.trim_prefix("./"));
+        let others = [
+            ("target", self.target.as_deref()),
+            (
+                "dockerfile",
+                dockerfile.filter(|name| *name != "Dockerfile"),
+            ),
+            ("dockerfile_inline", self.dockerfile_inline.as_deref()),
+        ];
+        let others = others
+            .into_iter()
+            .filter_map(|(key, value)| Some((key.to_owned(), value?)));
+        let args = self
+            .args
             .iter()
-            .map(|stage| ("build.target".to_owned(), stage));
-        args.chain(target).map(|(key, value)| {
-            let digest = Digest::of(format!("{key}={value}").as_bytes());
+            .map(|(name, value)| (format!("args.{name}"), value.as_str()));
+
+        let hashed = others.chain(args).map(|(key, value)| {
+            let digest = Digest::of(value.as_bytes());
             let hash = digest.0.first_chunk().copied().unwrap_or_default();
-            (key, u32::from_be_bytes(hash))
-        })
+            (format!("build.{key}"), u32::from_be_bytes(hash))
+        });
+        hashed.collect()
     }
 
     /// Returns the path of the Dockerfile, if the section names one. In a repository it stays relative.

@@ -10,7 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
-use super::{Reversal, SlotTasks, conversion, regression, revoked};
+use super::{Reversal, SlotTasks, conversion, regression, revoked, rotation};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
 use crate::plan::orchestrate::{Claim, claim};
@@ -320,8 +320,17 @@ fn roll_back(
             format!("update rolled back due to failure or early termination: {reason}");
     }
     let fits = revise::check_size(draft.base, &new);
-    let back = fits.and_then(|()| draft.attempt(Change::PutService(Arc::new(new))));
-    back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))
+    let new = Arc::new(new);
+    let back = fits.and_then(|()| draft.attempt(Change::PutService(Arc::clone(&new))));
+    back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))?;
+
+    let author = Author {
+        by: AUTO_ROLLBACK_AUTHOR.to_owned(),
+        why: format!("the rotation has failed in {}", service.spec.name),
+        at: draft.wall,
+    };
+    rotation::undo_in_jobs(draft, &service.spec, &new.spec, &author);
+    Ok(())
 }
 
 /// Whether a rollback would run again what has run to its end, such as an earlier migration.

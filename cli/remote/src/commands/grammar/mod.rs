@@ -218,7 +218,7 @@ pub(crate) enum Shortcut {
     /// Alias for image load.
     #[command(hide = true)]
     Load(image::LoadArgs),
-    /// Alias for container logs.
+    /// Show the logs of a container or a service.
     #[command(hide = true)]
     Logs(super::logs::args::LogsArgs),
     /// Alias for container ls.

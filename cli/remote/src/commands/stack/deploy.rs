@@ -309,7 +309,7 @@ fn built_services(
     let rebuilt = rebuild::services(listed, stack, sections, builds);
     let built = sections.iter().filter_map(|(key, has_image)| {
         let name = format!("{stack}_{key}");
-        let needs_build = !has_image && !listed.pinned.contains(&name);
+        let needs_build = !has_image && !listed.pinned.contains_key(&name);
         (needs_build || rebuilt.contains(key)).then_some(name)
     });
     built.collect()

@@ -1,6 +1,6 @@
 //! `skep stack deploy --images-from`: gives the services of a stack the images that those of another one run.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, bail, ensure};
 use skep_client::rpc;
@@ -66,7 +66,7 @@ pub(super) fn settings(
     builds: &[ServiceBuild],
 ) -> BTreeMap<String, wire::BuildSettings> {
     let of_service = |build: &ServiceBuild| {
-        let hashes = build.settings().map(|(_, hash)| hash).collect();
+        let hashes = build.settings();
         (
             format!("{stack}_{}", build.service),
             wire::BuildSettings { hashes },
@@ -75,34 +75,34 @@ pub(super) fn settings(
     builds.iter().map(of_service).collect()
 }
 
-/// Fails if a `build` section asks for something that the image of the service `other` was not built with.
+/// Fails if a `build` section would build something else than the image of the service `other`.
 fn check_settings(
     section: &ServiceBuild,
     built: &wire::BuildSettings,
     other: &str,
 ) -> anyhow::Result<()> {
-    let different = section
-        .settings()
-        .filter(|(_, hash)| !built.hashes.contains(hash));
-    let keys = Vec::from_iter(different.map(|(key, _)| key));
+    let wanted = section.settings();
+    let mut keys = BTreeSet::from_iter(wanted.keys().chain(built.hashes.keys()));
+    keys.retain(|key| wanted.get(*key) != built.hashes.get(*key));
     ensure!(
         keys.is_empty(),
-        "service {}: the image of {other} was built with another {}; give the same value, or remove it from these files and \
-         pass it as a variable",
+        "service {}: the image of {other} was built with another {}; give both stacks the same, and pass what differs as a \
+         variable",
         section.service,
-        keys.join(", ")
+        Vec::from_iter(keys.into_iter().map(String::as_str)).join(", ")
     );
     Ok(())
 }
 
-/// With its digest, a service does not follow the name, so the other stack can go on building that.
+/// With its digest, a service does not follow the name, so the other stack can go on building that. The label keeps
+/// the name in the files, so that a later deploy sees whether they have changed it.
 fn pin(spec: &mut ServiceSpec, image: ImageRef, other: &str) -> anyhow::Result<()> {
     let digest = image.digest.with_context(|| {
         format!(
             "service {other} has no digest of its image; deploy it without --resolve-image never"
         )
     })?;
-    let written = format!("{}@{digest}", image.name);
+    let written = format!("{}@{digest}", spec.task.container.image.name);
     spec.labels.insert(STACK_IMAGE_LABEL.into(), written);
     spec.task.container.image = image;
     Ok(())
@@ -119,16 +119,16 @@ pub(super) fn keep_images(
     let mut keeps_any = false;
     for spec in wanted.services.iter_mut().map(|service| &mut service.spec) {
         let name = spec.name.clone();
-        let running = listed.images.get(&name);
-        let running = running.filter(|_| listed.pinned.contains(&name));
-        let Some((running, has_image)) = running.zip(sections.get(name.trim_prefix(&prefix)))
+        let running = listed.images.get(&name).zip(listed.pinned.get(&name));
+        let Some(((running, written), has_image)) =
+            running.zip(sections.get(name.trim_prefix(&prefix)))
         else {
             continue;
         };
 
         let running = ImageRef::try_from(running.clone())?;
         let own = &spec.task.container.image;
-        if !has_image || own.digest.is_none() && familiar(&own.name) == running.name {
+        if !has_image || own.digest.is_none() && familiar(&own.name) == familiar(written) {
             pin(spec, running, &name)?;
             keeps_any = true;
         }

@@ -52,7 +52,7 @@ pub(super) async fn load(to: &TargetOptions, args: &DeployArgs) -> anyhow::Resul
         listed = apply::history(&client, &name).await?;
         sections = preview.built;
         let keys = services(&listed, &name, &sections, args.build);
-        let is_pinned = |key| listed.pinned.contains(&format!("{name}_{key}"));
+        let is_pinned = |key| listed.pinned.contains_key(&format!("{name}_{key}"));
         if !keys.is_empty() {
             let (project, mut builds) = files::read_for(&args.files, stack, true)?;
             builds.retain(|build| keys.contains(&build.service));
@@ -83,7 +83,7 @@ pub(super) fn services(
     let chosen = sections.iter().filter(|(key, has_image)| {
         let name = format!("{stack}_{key}");
         let was_built = listed.built.contains(&name) || !**has_image && !listed.built.is_empty();
-        builds.unwrap_or(was_built && !listed.pinned.contains(&name))
+        builds.unwrap_or(was_built && !listed.pinned.contains_key(&name))
     });
     chosen.map(|(key, _)| key.clone()).collect()
 }

@@ -7,7 +7,7 @@ use skep_proto::spec::HealthTest;
 use skep_proto::task::Task;
 
 use super::{MONITOR_ADVICE, ProxyReports, Trial, is_new_backend, time_limit};
-use crate::plan::update::conversion;
+use crate::plan::update::{conversion, rotation};
 use crate::state::State;
 
 /// Fewer responses say little about a task.
@@ -48,7 +48,8 @@ impl ProxyReports {
         for responses in all.iter_mut().take_while(|_| is_refresh) {
             (responses.failed_before, responses.check_failed_before) = (false, false);
         }
-        let fault = fault(service, &all, is_refresh)?;
+        let may_change_passwords = is_refresh || rotation::is_rotation(service, update);
+        let fault = fault(service, &all, may_change_passwords)?;
         if service.spec.options().routing.max_error_rate.is_some() && !is_refresh
             || !is_new_backend(state, service, task)
         {
@@ -74,7 +75,7 @@ impl ProxyReports {
     }
 }
 
-fn fault(service: &Service, all: &[Responses], is_refresh: bool) -> Option<String> {
+fn fault(service: &Service, all: &[Responses], may_change_passwords: bool) -> Option<String> {
     let sum = |count: fn(&Responses) -> u32| all.iter().map(count).fold(0, u32::saturating_add);
     let recent = sum(|responses| responses.recent);
     let errors = sum(|responses| responses.errors);
@@ -102,7 +103,7 @@ fn fault(service: &Service, all: &[Responses], is_refresh: bool) -> Option<Strin
     match best {
         ..500 => None,
         // Many health checks do not use the database.
-        _ if has_health_check && !(is_refresh && best == 500) => None,
+        _ if has_health_check && !(may_change_passwords && best == 500) => None,
         504 => Some("lets a request of its route time out".to_owned()),
         _ => Some(format!("responds to a request of its route with {best}")),
     }
