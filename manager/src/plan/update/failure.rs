@@ -324,12 +324,15 @@ fn roll_back(
     let back = fits.and_then(|()| draft.attempt(Change::PutService(Arc::clone(&new))));
     back.map_err(|rejection| format!("it cannot be rolled back: {rejection}"))?;
 
-    let author = Author {
-        by: AUTO_ROLLBACK_AUTHOR.to_owned(),
-        why: format!("the rotation has failed in {}", service.spec.name),
-        at: draft.wall,
-    };
-    rotation::undo_in_jobs(draft, &service.spec, &new.spec, &author);
+    for (job, spec) in rotation::jobs_to_return(&draft.state, &service.spec, &new.spec) {
+        let author = Author {
+            by: AUTO_ROLLBACK_AUTHOR.to_owned(),
+            why: format!("the rotation has failed in {}", service.spec.name),
+            at: draft.wall,
+        };
+        let returned = revise::revised(&draft.state, &job, spec, author);
+        draft.change(Change::PutService(Arc::new(returned)));
+    }
     Ok(())
 }
 

@@ -7,9 +7,7 @@ use skep_proto::file::{FileId, uses};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::ServiceSpec;
 
-use super::revise::{self, Author};
-use crate::plan::draft::Draft;
-use crate::state::{Change, pins};
+use crate::state::{State, pins};
 
 /// The revisions of a file in two specs.
 struct Revisions {
@@ -33,31 +31,32 @@ pub(crate) fn is_rotation(service: &Service, update: &Update) -> bool {
     from.is_some_and(|from| !rotated(&from.spec, &service.spec).is_empty())
 }
 
-/// Takes a content that has failed in one service from the scheduled jobs too. They have no update that could fail, so only
-/// their next run would show it. `back` is the spec that the service has returned to.
-pub(super) fn undo_in_jobs(
-    draft: &mut Draft<'_>,
+/// Returns the scheduled jobs that have a content which has failed in a service, each with its spec before that. They have no
+/// update that could fail, so only their next run would show it. `back` is the spec that the service has returned to.
+pub(super) fn jobs_to_return(
+    state: &State,
     failed: &ServiceSpec,
     back: &ServiceSpec,
-    author: &Author,
-) {
-    for (id, revisions) in rotated(back, failed) {
-        // A release decides about the services of its stack.
-        let jobs = draft
-            .state
-            .users_of_file(id)
-            .filter(|user| user.spec.is_scheduled() && !draft.state.has_active_release(user));
-        for job in Vec::from_iter(jobs.cloned()) {
-            let mut spec = ServiceSpec::clone(&job.spec);
-            for (file, pinned) in pins(&mut spec.task) {
-                if file == id && *pinned == revisions.new {
-                    *pinned = revisions.old;
-                }
-            }
-            if spec != *job.spec {
-                let returned = revise::revised(&draft.state, &job, spec, author.clone());
-                draft.change(Change::PutService(Arc::new(returned)));
+) -> Vec<(Arc<Service>, ServiceSpec)> {
+    let files = rotated(back, failed);
+    let users = files.keys().flat_map(|id| state.users_of_file(*id));
+    // A release decides about the services of its stack.
+    let jobs = users.filter(|user| user.spec.is_scheduled() && !state.has_active_release(user));
+
+    let mut returned = Vec::new();
+    for job in BTreeMap::from_iter(jobs.map(|job| (job.id, job))).into_values() {
+        let mut spec = ServiceSpec::clone(&job.spec);
+        for (file, pinned) in pins(&mut spec.task) {
+            if let Some(revisions) = files
+                .get(&file)
+                .filter(|revisions| revisions.new == *pinned)
+            {
+                *pinned = revisions.old;
             }
         }
+        if spec != *job.spec {
+            returned.push((Arc::clone(job), spec));
+        }
     }
+    returned
 }
