@@ -2,8 +2,10 @@
 //!
 //! A certificate is public, but cannot be presented as a bearer token: a secret has exactly 32 bytes.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::IpAddr;
+use std::task::Poll;
 use std::time::{Duration, SystemTime};
 
 use rustls::ServerConfig;
@@ -104,7 +106,22 @@ impl CertificateAuth {
                 failures = self.store.read().await.map_or(failures + 1, |_| 0);
             }
         };
+        // The connections of a client are woken one by one. Without this check at each poll, one could still serve a request
+        // after another was cut, and `docker exec` would take its cut session for a success.
+        let has_ended = poll_fn(|_| {
+            let is_valid = self.store.peek(|state| {
+                state
+                    .token(client.token)
+                    .is_some_and(|stored| !stored.token.expired(wall_time()))
+            });
+            if is_valid {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
+            }
+        });
         tokio::select! {
+            () = has_ended => {}
             _ = until_invalid(self.store.clone(), client.token) => {}
             () = cut_off => {}
             () = self.stop.cancelled() => {}

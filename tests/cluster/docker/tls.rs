@@ -98,13 +98,12 @@ fn a_certificate_gives_its_access_until_it_expires_or_is_revoked() {
     remote.refuses("docker ci ps", "unknown authority");
     remote.prints(
         "skep-tested swarm ca | tee view/ca.pem >ci/ca.pem; docker ci run -d --name box localhost/box sleep 999
-         (docker ci exec box sh -c 'echo open; sleep 999' || true; echo closed) >log 2>&1 &
+         (docker ci exec box sh -c 'echo open; sleep 999' || echo closed) >log 2>&1 &
          docker view ps",
         "box",
     );
     remote.until("grep -x open log");
     remote.cluster.skep_ok("node-1", "token rm ci");
-    // The exit code says nothing: the client may still inspect the session on a connection that closes a moment later.
     remote.until("grep -x closed log");
     remote.refuses("docker ci ps", "revoked");
     remote.prints("docker view ps", "box");
