@@ -19,36 +19,17 @@ pub fn run() -> ExitCode {
         return code;
     }
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
-    if let Some((word, rest)) = arguments.split_first()
-        && word == skep_worker::UNPACK_SUBCOMMAND
-    {
-        return skep_worker::unpack_main(rest);
-    }
-    if let Some((word, rest)) = arguments.split_first()
-        && word == skep_worker::THAW_SUBCOMMAND
-    {
-        return skep_worker::thaw_main(rest);
-    }
-    if let Some((word, rest)) = arguments.split_first()
-        && word == skep_worker::RESTIC_SUBCOMMAND
-    {
-        return skep_worker::restic_main(rest);
-    }
-    if let Some((word, rest)) = arguments.split_first()
-        && word == skep_worker::STANDBY_SUBCOMMAND
-    {
-        return skep_worker::standby_main(rest);
-    }
-    if let Some((word, rest)) = arguments.split_first()
-        && word == skep_proxy::SUBCOMMAND
-    {
-        return skep_proxy::run(rest);
-    }
-    if arguments
-        .first()
-        .is_some_and(|word| word == check::USERNS_PROBE_ARG)
-    {
-        return check::user_namespace_main();
+    if let Some((word, rest)) = arguments.split_first() {
+        match word.to_str().unwrap_or_default() {
+            skep_worker::UNPACK_SUBCOMMAND => return skep_worker::unpack_main(rest),
+            skep_worker::THAW_SUBCOMMAND => return skep_worker::thaw_main(rest),
+            skep_worker::RESTIC_SUBCOMMAND => return skep_worker::restic_main(rest),
+            skep_worker::STANDBY_SUBCOMMAND => return skep_worker::standby_main(rest),
+            skep_worker::LEASE_KEEPER_SUBCOMMAND => return skep_worker::lease_keeper_main(rest),
+            skep_proxy::SUBCOMMAND => return skep_proxy::run(rest),
+            check::USERNS_PROBE_ARG => return check::user_namespace_main(),
+            _ => {}
+        }
     }
 
     skep_remote::node::register(&node::ThisNode);

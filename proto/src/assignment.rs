@@ -83,7 +83,7 @@ pub struct SlotData {
     pub keeps_anonymous: bool,
     /// The names of the slot's anonymous volumes on this node, by their targets.
     pub volumes: BTreeMap<String, String>,
-    /// It is the only writer of a share, and so runs under a lease.
+    /// It is the only writer of a share, or writes to a volume with a standby copy, and so runs under a lease.
     pub needs_lease: bool,
     /// The other nodes. They prolong that lease while at least half of all nodes have no leader.
     pub witnesses: Vec<SocketAddr>,
@@ -132,7 +132,7 @@ impl AssignedTask {
         format!("{}.{}.{}", self.service_name, self.slot, self.id)
     }
 
-    /// Returns the nodes that can prolong its lease, if it needs one as the only writer of a share.
+    /// Returns the nodes that can prolong its lease, if it needs one although its spec is not fenced.
     pub fn witnesses(&self) -> Option<&[SocketAddr]> {
         let data = self.data.as_ref().filter(|data| data.needs_lease)?;
         Some(&data.witnesses)

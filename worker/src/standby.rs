@@ -14,7 +14,7 @@ use skep_proto::ids::TaskId;
 use skep_proto::tick;
 use skep_runtime::runtime::Supervisor;
 use tokio::io::AsyncWriteExt;
-use tokio::process::Command;
+use tokio::process::{ChildStdin, Command};
 
 use crate::cluster::network::NodeNetwork;
 
@@ -45,12 +45,12 @@ pub fn keep_standby(
     })
 }
 
-/// Returns once netd is closed. The process then goes on as if the daemon had stopped.
-async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) -> io::Result<()> {
+/// Starts this program as a process that outlives the daemon, and returns its input.
+pub(crate) fn spawn_beside_daemon(subcommand: &str, paths: &[&Path]) -> io::Result<ChildStdin> {
     let mut child = Command::new("/proc/self/exe")
         .arg0("skep")
-        .arg(STANDBY_SUBCOMMAND)
-        .args([exec_root, daemon_socket])
+        .arg(subcommand)
+        .args(paths)
         .env_clear()
         .current_dir("/")
         // A signal to the daemon's process group must not end it.
@@ -59,7 +59,12 @@ async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) 
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .spawn()?;
-    let mut input = child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    Ok(child.stdin.take().ok_or(io::ErrorKind::BrokenPipe)?)
+}
+
+/// Returns once netd is closed. The process then goes on as if the daemon had stopped.
+async fn start_and_feed(mut feed: Feed, exec_root: &Path, daemon_socket: &Path) -> io::Result<()> {
+    let mut input = spawn_beside_daemon(STANDBY_SUBCOMMAND, &[exec_root, daemon_socket])?;
 
     let mut next = feed.next_lines();
     let mut due = tick::next(HEARTBEAT);

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use skep_netd::LinuxKernel;
+use skep_proto::channel::Identity;
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::node::Role;
@@ -310,7 +311,19 @@ impl Worker {
 
     /// Returns the service that says whether this node has a leader, to be served with the node's other services.
     pub fn witness(&self) -> impl wire::witness_server::Witness + Clone + use<> {
-        witnesses::WitnessService(self.connected.clone())
+        witnesses::WitnessService {
+            manager: self.connected.clone(),
+            dial: Arc::clone(&self.dial),
+        }
+    }
+
+    /// Keeps a process ready that renews leases while this daemon does not. Never returns.
+    pub fn keep_leases(&self, identity: Identity, exec_root: PathBuf) -> BoxFuture<'static, ()> {
+        Box::pin(crate::lease_keeper::keep_running(
+            self.agent.assignment(),
+            identity,
+            exec_root,
+        ))
     }
 
     /// Returns this node's containers, for inspection.

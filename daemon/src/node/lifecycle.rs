@@ -228,6 +228,9 @@ impl Node {
             .clone()
             .sample(active.worker.streams(), self.config.exec_root.clone());
         tokio::spawn(active.stop.clone().run_until_cancelled_owned(sampled));
+        let exec_root = std::path::absolute(&self.config.exec_root)?;
+        let leased = (active.worker).keep_leases(active.identity.clone(), exec_root);
+        tokio::spawn(active.stop.clone().run_until_cancelled_owned(leased));
         Ok(active)
     }
 

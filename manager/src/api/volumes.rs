@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
+use skep_proto::time::ClusterTime;
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_users_server::VolumeUsers;
@@ -17,7 +18,7 @@ use tonic::{Request, Response, Status};
 use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::plan::level;
-use crate::plan::{standby, volumes};
+use crate::plan::{fence, standby, volumes};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Standby, StandbyPhase, State, VolumeOperation};
@@ -125,6 +126,33 @@ impl VolumeUsers for Control {
     }
 }
 
+fn promotion_response(
+    state: &State,
+    name: &String,
+    (node, copy): (NodeId, Option<&Standby>),
+    now: ClusterTime,
+) -> wire::PromoteStandbyResponse {
+    let gap = copy.and_then(|copy| standby::gap(state, copy, now, wall_time()));
+    // A removed node has no name, and no time of its loss.
+    let source = copy.and_then(|copy| state.node(copy.source));
+    let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
+    // The users are bound to the source until the promotion is committed.
+    let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
+    let users = nodes.flat_map(|node| standby::users(state, node, volumes));
+    let services = users.filter(|(_, service)| !service.spec.mode.is_job());
+    let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.to_string()));
+    wire::PromoteStandbyResponse {
+        services: Vec::from_iter(services),
+        node: state.host(node),
+        node_id: node.to_bytes(),
+        source: source.map(|node| state.host(node.id)).unwrap_or_default(),
+        volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
+        captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
+        gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        has_writer: copy.is_some_and(|copy| fence::writers(state, copy).next().is_some()),
+    }
+}
+
 fn request_id(bytes: &[u8]) -> Result<RequestId, Status> {
     wire::request_id(bytes).map_err(|error| errors::malformed(&error))
 }
@@ -162,43 +190,36 @@ impl Control {
         require(&state, Feature::Standby)?;
 
         let now = self.store.now();
-        let response = |node: NodeId, copy: Option<&Standby>| {
-            let gap = copy.and_then(|copy| standby::gap(&state, copy, now, wall_time()));
-            // A removed node has no name, and no time of its loss.
-            let source = copy.and_then(|copy| state.node(copy.source));
-            let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
-            // The users are bound to the source until the promotion is committed.
-            let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
-            let users = nodes.flat_map(|node| standby::users(&state, node, volumes));
-            let services = users.filter(|(_, service)| !service.spec.mode.is_job());
-            let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.to_string()));
-            wire::PromoteStandbyResponse {
-                services: Vec::from_iter(services),
-                node: state.host(node),
-                node_id: node.to_bytes(),
-                source: source.map(|node| state.host(node.id)).unwrap_or_default(),
-                volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
-                captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
-                gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
-            }
-        };
+        let declare_off = |copy| fence::declare_off(&state, copy, message.force, wall_time());
+        let response = |node, copy| promotion_response(&state, name, (node, copy), now);
         // A repeated command waits for the same promotion.
         let promoting = state
             .standbys()
             .find(|copy| copy.phase == StandbyPhase::Promoting && copy.has(name));
         if let Some(copy) = promoting {
+            let changes = declare_off(copy);
+            if !changes.is_empty() {
+                self.commit(id, Answer::Node(copy.node), changes).await?;
+            }
             return Ok(response(copy.node, Some(copy)));
         }
         if let Some(Answer::Node(node)) = state.answered(id).map(|request| &request.answer) {
             return Ok(response(*node, None));
         }
 
-        let copy = standby::promotable(&state, name).map_err(|reason| {
-            Status::failed_precondition(format!("cannot promote volume {name}: {reason}"))
-        })?;
-        let entry = standby::promotion(&state, copy, now);
-        self.commit(id, Answer::Node(copy.node), entry.changes)
-            .await?;
+        let refusal =
+            |reason| Status::failed_precondition(format!("cannot promote volume {name}: {reason}"));
+        let copy =
+            standby::promotable(&state, name).map_err(|reason| refusal(reason.to_string()))?;
+        if !message.force && fence::unstoppable_writer(&state, copy).is_some() {
+            return Err(refusal(format!(
+                "a task that holds no lease may still write to it; {}",
+                standby::command(&state, copy, name)
+            )));
+        }
+        let mut changes = standby::promotion(&state, copy, now).changes;
+        changes.extend(declare_off(copy));
+        self.commit(id, Answer::Node(copy.node), changes).await?;
         Ok(response(copy.node, Some(copy)))
     }
 

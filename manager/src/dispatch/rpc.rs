@@ -29,7 +29,7 @@ use crate::leader::live::ClaimVerdict;
 use crate::leader::reports::TaskConditions;
 use crate::leader::{LeaderState, Session, upgrade};
 use crate::plan::probes::{MemoryPressure, ProbeReport};
-use crate::plan::{costs, fence, level};
+use crate::plan::{costs, fence, level, node_loss};
 use crate::state::State;
 use crate::state::Stop;
 
@@ -177,9 +177,14 @@ impl wire::dispatch_server::Dispatch for Dispatch {
         let node = channel::caller(&request)?.node;
         let state = self.store.read().await;
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
-        let mut tasks = request.into_inner().tasks;
-        tasks
-            .retain(|id| wire::id(id, "tasks").is_ok_and(|task| fence::grants(&state, node, task)));
+        let asked = request.get_ref().tasks.iter();
+        let mut granted = Vec::from_iter(asked.filter_map(|id| wire::id(id, "tasks").ok()));
+        granted.retain(|task| fence::grants(&state, node, *task));
+        // The leader must know of every lease.
+        self.term()?;
+        self.live
+            .grant_leases(&granted, Instant::now(), node_loss::period(&state));
+        let tasks = granted.into_iter().map(WireId::to_bytes).collect();
         Ok(Response::new(wire::LeasedTasks { tasks }))
     }
 

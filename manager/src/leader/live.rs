@@ -72,6 +72,8 @@ struct Inner {
     silent: Arc<[NodeId]>,
     /// What peers report of them.
     reached: BTreeMap<NodeId, Reach>,
+    /// Until when the last lease of each task may last.
+    leases: BTreeMap<TaskId, Instant>,
 }
 
 /// How long no peer may get a beacon from a silent node before its tasks lose their grace. The standby process needs 1 s
@@ -593,11 +595,21 @@ impl LiveState {
             .iter()
             .map(|(node, entry)| (*node, entry.seen(now)))
             .collect();
+        let leases = inner.leases.iter().filter(|(_, end)| **end > now);
         Liveness {
             nodes,
+            leases: leases.map(|(task, _)| *task).collect(),
             looked,
             ..Liveness::default()
         }
+    }
+
+    /// Records leases before they are granted. They count for `full` longer, as the sessions of the witnesses do.
+    pub fn grant_leases(&self, tasks: &[TaskId], now: Instant, full: Duration) {
+        let mut inner = self.inner();
+        let end = now + full + plan::fence::WAIT;
+        inner.leases.retain(|_, end| *end > now);
+        inner.leases.extend(tasks.iter().map(|task| (*task, end)));
     }
 
     /// Records whether a heartbeat reports a disk fault.

@@ -5,6 +5,9 @@
 //!
 //! The only writer of a share gets a lease without asking. Other nodes prolong it while at least half of all have no leader, so
 //! it has certainly expired only once the leader has had more than half of them for as long as it lasts.
+//!
+//! So does a writer of a volume with a standby copy. Nothing replaces it by itself, so it is not fenced: it gets its lease through any
+//! node until that copy is promoted, and the copy is installed only once the task has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,10 +16,11 @@ use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::node::{Availability, Node};
 use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
+use skep_proto::time::WallTime;
 
 use super::draft::Draft;
-use super::{SessionState, data, node_loss};
-use crate::state::{Change, State};
+use super::{SessionState, data, node_loss, orchestrate};
+use crate::state::{Change, Standby, StandbyPhase, State, slot_volumes};
 
 /// How long the last lease is waited for. The margin covers clocks that differ in rate, and the kill itself.
 pub const WAIT: Duration = LEASE.saturating_add(Duration::from_secs(2));
@@ -28,13 +32,24 @@ const WITNESS_CHECK: Duration = Duration::from_secs(1);
 
 const WAITING: &str = "its node is unreachable; waiting for its lease to expire";
 const EXPIRED: &str = "its node was unreachable until its lease expired";
+const DECLARED_OFF: &str = "its node was declared to be off";
 
-/// Whether a task runs only under a lease.
+/// Whether a task runs only under a lease, which it loses with its node.
 pub fn is_fenced(state: &State, task: &Task) -> bool {
     let spec = state.template(task.service, task.template);
     spec.is_some_and(|spec| {
-        spec.fenced || !spec.container.mounts.is_empty() && is_leased(state, task)
+        spec.fenced
+            || !spec.container.mounts.is_empty()
+                && is_leased(state, task)
+                && fails_over_with_share(state, task)
     })
+}
+
+/// Whether a task is the only writer of a share, and may be replaced on another node. One with a local volume is not.
+fn fails_over_with_share(state: &State, task: &Task) -> bool {
+    let spec = state.template(task.service, task.template);
+    data::share_of(state, task).is_some()
+        && (spec.is_some_and(|spec| !spec.is_stateful()) || data::is_disposable(state, task))
 }
 
 fn is_spec_fenced(state: &State, task: &Task) -> bool {
@@ -46,26 +61,96 @@ fn is_leased(state: &State, task: &Task) -> bool {
     state.task_condition(task.id, &task.status).is_leased
 }
 
-/// Returns the nodes that can prolong the lease of a share's writer.
+/// Returns the nodes that can prolong the lease of a task whose spec is not fenced.
 pub(crate) fn witnesses(state: &State) -> impl Iterator<Item = &Arc<Node>> {
     state.nodes().filter(|node| {
         Feature::SlotData.is_at(node.description.level) && node.listen_addr().is_some()
     })
 }
 
+/// With fewer nodes, a lease never expires: its own node is half of all.
+fn has_enough_nodes(state: &State) -> bool {
+    witnesses(state).nth(MIN_NODES.saturating_sub(1)).is_some()
+}
+
 /// Whether a task is to get a lease although its spec is not fenced.
-pub(crate) fn needs_lease(state: &State, task: &Task) -> bool {
-    let Some(spec) = state.template(task.service, task.template) else {
-        return false;
+pub fn needs_lease(state: &State, task: &Task) -> bool {
+    let has_standby = || {
+        let mut standbys = state.standbys();
+        standbys
+            .any(|standby| standby.phase == StandbyPhase::Active && writes(state, task, standby))
     };
-    if spec.fenced || spec.container.mounts.is_empty() {
-        return false;
-    }
-    // A task with a local volume fails over nowhere. With fewer nodes, no majority is left to replace one.
-    let can_fail_over = || !spec.is_stateful() || data::is_disposable(state, task);
-    let has_majority = || witnesses(state).nth(MIN_NODES.saturating_sub(1)).is_some();
-    is_leased(state, task)
-        || data::share_of(state, task).is_some() && can_fail_over() && has_majority()
+    !is_spec_fenced(state, task)
+        && (is_leased(state, task)
+            || (fails_over_with_share(state, task) || has_standby()) && has_enough_nodes(state))
+}
+
+/// Whether a task mounts the source of a standby copy for writing.
+pub(super) fn writes(state: &State, task: &Task, standby: &Standby) -> bool {
+    let is_named = || {
+        let owned = slot_volumes::owned_by_task(state, task);
+        owned
+            .iter()
+            .any(|volume| volume.writable && standby.has(&volume.name))
+    };
+    // After a promotion, only the record tells that an anonymous volume is the task's.
+    let is_recorded = || {
+        let volumes = standby.volumes.iter().filter_map(|name| state.volume(name));
+        let mut mounts = volumes.flat_map(|volume| &volume.mounts);
+        mounts.any(|((_, id), mount)| *id == task.id && mount.binding.writable)
+    };
+    task.node == Some(standby.source) && (is_named() || is_recorded())
+}
+
+/// Returns the tasks that may still write to the source of a standby copy.
+pub(crate) fn writers<'a>(
+    state: &'a State,
+    standby: &'a Standby,
+) -> impl Iterator<Item = &'a Task> {
+    let tasks = state.tasks_on(standby.source).map(|task| &**task);
+    tasks.filter(|task| !task.status.state.ended() && writes(state, task, standby))
+}
+
+/// Returns a writer of a lost source that nothing will stop, unless a user has given that node up.
+pub fn unstoppable_writer<'a>(state: &'a State, standby: &Standby) -> Option<&'a Task> {
+    let source = state
+        .node(standby.source)
+        .filter(|node| state.is_down(node.id) && node.spec.availability != Availability::Drain)?;
+    // A node that stays down has its tasks orphaned, whether they run or not.
+    let may_run = |task: &Task| {
+        !task.status.state.ended()
+            || task.status.state == TaskState::Orphaned
+                && state.times(task.id).ended >= Some(source.status.since)
+    };
+    let mut tasks = state.tasks_on(source.id).map(|task| &**task);
+    tasks.find(|task| {
+        let has_lease =
+            is_spec_fenced(state, task) || is_leased(state, task) && has_enough_nodes(state);
+        may_run(task) && !has_lease && writes(state, task, standby)
+    })
+}
+
+/// Ends the writers of a lost source, if a user has said that its machine is off, or has given it up. A fenced task still
+/// waits for its lease.
+pub fn declare_off(
+    state: &State,
+    standby: &Standby,
+    is_forced: bool,
+    wall: WallTime,
+) -> Vec<Change> {
+    let source = state.node(standby.source);
+    let is_drained = source.is_some_and(|node| node.spec.availability == Availability::Drain);
+    let is_off = state.is_away(standby.source) && (is_forced || is_drained);
+    let ended = writers(state, standby).filter(|task| is_off && !is_fenced(state, task));
+    ended
+        .map(|task| orphaned(task.id, DECLARED_OFF, wall))
+        .collect()
+}
+
+fn orphaned(task: TaskId, reason: &str, wall: WallTime) -> Change {
+    let mut status = TaskStatus::of(TaskState::Orphaned, wall);
+    reason.clone_into(&mut status.error);
+    Change::Observed { task, status }
 }
 
 /// Returns why no successor may start while the node of `task` is down, if so: it may still write to a share.
@@ -103,18 +188,28 @@ fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
     steady.len() > others.len()
 }
 
-/// Whether `node` may run `task` for another [`LEASE`]. `state` must be from a linearizable read that began after the
-/// node sent its request.
+/// Whether `task` may run for another [`LEASE`], at the request of `node`. `state` must be from a linearizable read that began
+/// after the task's node sent its request.
 pub fn grants(state: &State, node: NodeId, task: TaskId) -> bool {
-    let Some(task) = state.task(task).filter(|it| it.node == Some(node)) else {
+    let Some(task) = state.task(task) else {
         return false;
     };
+    if needs_lease(state, task) && !fails_over_with_share(state, task) {
+        let is_superseded = |standby: &Standby| {
+            standby.phase == StandbyPhase::Promoting && writes(state, task, standby)
+        };
+        return !task.status.state.ended()
+            && task.lease_end.is_none()
+            && !state.standbys().any(is_superseded);
+    }
+
     let may_run = |other: &Arc<Task>| {
         let earlier = other.id != task.id && other.created <= task.created;
         let placed = other.node.is_some() || other.desired <= TaskState::Running;
         earlier && placed && !other.status.state.ended() && is_fenced(state, other)
     };
-    !is_unreachable(state, node)
+    task.node == Some(node)
+        && !is_unreachable(state, node)
         && task.lease_end.is_none()
         && !task.status.state.ended()
         && !state.tasks_in(task.service, task.slot).any(may_run)
@@ -181,9 +276,32 @@ pub(super) fn end_expired(draft: &mut Draft<'_>) {
         {
             // Its node is back, may have prolonged the lease until now, and reports the end itself.
         } else if !draft.full_for(task) {
-            let mut status = TaskStatus::of(TaskState::Orphaned, draft.wall);
-            EXPIRED.clone_into(&mut status.error);
-            draft.change(Change::Observed { task, status });
+            draft.change(orphaned(task, EXPIRED, draft.wall));
+        }
+    }
+    end_unrenewed(draft);
+}
+
+/// Ends the tasks on down nodes whose leases are never revoked, once nobody has asked for them for a whole lease.
+fn end_unrenewed(draft: &mut Draft<'_>) {
+    let earliest = (draft.seen.leading_since).after(WAIT + node_loss::period(&draft.state));
+    for node in Vec::from_iter(draft.state.down_nodes().cloned()) {
+        let state = &draft.state;
+        let leased = state.tasks_on(node.id).filter(|task| {
+            !task.status.state.ended() && is_leased(state, task) && !is_fenced(state, task)
+        });
+        for task in Vec::from_iter(leased.cloned()) {
+            let has_expired = earliest <= draft.now
+                && !draft.seen.leases.contains(&task.id)
+                && has_witnesses(draft, &node);
+            if !has_expired {
+                draft.wake(draft.now.after(WITNESS_CHECK));
+            } else if !draft.full_for(task.id) {
+                if task.desired <= TaskState::Running {
+                    orchestrate::end(draft, task.id);
+                }
+                draft.change(orphaned(task.id, EXPIRED, draft.wall));
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_proto::ids::{NetworkId, NodeId};
+use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::image::Digest;
 use skep_proto::time::ClusterTime;
 
@@ -19,6 +19,8 @@ pub(crate) const RESTART_GRACE: Duration = Duration::from_secs(60);
 pub struct Liveness {
     /// Nodes by id. A missing node has not contacted this leader yet, and its deadline has not passed.
     pub nodes: BTreeMap<NodeId, NodeLiveness>,
+    /// The tasks whose last lease from this leader may still last.
+    pub leases: BTreeSet<TaskId>,
     /// This leader has planned for all changes up to this index, including passes that produced no entry.
     pub looked: u64,
     /// When this manager became the leader, by its own clock.

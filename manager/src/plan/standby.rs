@@ -18,7 +18,7 @@ use super::volumes::{self, Subject};
 use super::{filter, volume_move};
 use crate::state::{Standby, StandbyPhase, State, VolumeUser};
 pub use promotion::{Refusal, promotable, promotion};
-pub(crate) use promotion::{failover, gap, has_lost_source, obstacle};
+pub(crate) use promotion::{command, failover, gap, has_lost_source, obstacle};
 
 /// Volumes on one node that tasks mount together. A standby copy has all of them, as a move does.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

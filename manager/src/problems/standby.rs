@@ -60,7 +60,7 @@ fn available(report: &mut Report<'_>, service: &Service) -> bool {
     let source = state.host(copy.source);
     let host = state.host(copy.node);
     let gap = in_seconds(gap);
-    let promote = format!("skep volume promote {name}; to see the copies");
+    let promote = format!("{}; to see the copies", standby::command(state, copy, name));
     // A removed node does not return, and the time of its loss is unknown.
     let (cause, advice) = if state.node(copy.source).is_none() {
         (

@@ -118,6 +118,7 @@ impl State {
             matches!(change, DiffItem::Update { old, new } if as_witness(old.1) == as_witness(new.1))
         });
         if !witnesses_alike {
+            nodes.extend(self.standbys().map(|standby| standby.source));
             let writers = self.services().filter(|service| has_mounts(service));
             let tasks = writers.flat_map(|service| self.tasks_of(service.id));
             nodes.extend(tasks.filter_map(|task| task.node));

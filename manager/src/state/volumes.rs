@@ -436,6 +436,21 @@ impl VolumeTables {
                 nodes.extend(reassigned(change));
             }
         }
+        // The writers of a volume with a standby copy get a lease.
+        let sources = |volumes: &Self| {
+            let standbys = volumes.settings.iter().flat_map(|it| it.standbys.values());
+            BTreeSet::from_iter(standbys.map(|standby| {
+                (
+                    standby.source,
+                    standby.id,
+                    standby.phase == StandbyPhase::Active,
+                )
+            }))
+        };
+        if self.settings.as_ref().map(Arc::as_ptr) != before.settings.as_ref().map(Arc::as_ptr) {
+            let changed = &sources(self) ^ &sources(before);
+            nodes.extend(changed.into_iter().map(|(source, ..)| source));
+        }
         self.restore() == before.restore()
     }
 

@@ -9,7 +9,7 @@ use super::moves::{self, MoveRequest};
 use crate::decision::{Call, CallId, Decisions, Observations, Output, StandbyOutput, StandbyStep};
 use crate::plan::costs::{self, Effect, Facts, Kind};
 use crate::plan::standby::{self, VolumeSet};
-use crate::plan::{Pull, SessionState};
+use crate::plan::{Pull, SessionState, fence};
 use crate::state::{
     Entry, Standby, StandbyChange, StandbyFailure, StandbyPhase, State, TurnPhase, VolumeOperation,
 };
@@ -86,7 +86,10 @@ fn next_step(state: &State, standby: &Standby) -> Option<StandbyStep> {
             let (_, options) = standby::owner(state, standby).filter(|_| is_ready)?;
             Some(StandbyStep::Refresh(options))
         }
-        StandbyPhase::Promoting => responds(standby.node).then_some(StandbyStep::Install),
+        StandbyPhase::Promoting => {
+            let is_written = fence::writers(state, standby).next().is_some();
+            (responds(standby.node) && !is_written).then_some(StandbyStep::Install)
+        }
         StandbyPhase::Ending => {
             let are_removed = nodes.iter().all(|node| state.node(*node).is_none());
             (are_removed || nodes.into_iter().any(responds)).then_some(StandbyStep::CleanUp)

@@ -25,7 +25,7 @@ use crate::node::Roots;
 pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
 
 /// A node's TLS credentials, as stored.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Credentials {
     /// The certificate chain, DER, starting with the node's own and without the trusted root.
     pub chain: Vec<Vec<u8>>,
@@ -79,7 +79,7 @@ pub(super) struct LoadedIdentity {
     /// The server chain. It includes the root, whose digest a joining node knows.
     with_root: Arc<CertifiedKey>,
     alone: Arc<CertifiedKey>,
-    root: Vec<u8>,
+    credentials: Credentials,
     leads_to: Roots,
     begins: SystemTime,
     ends: SystemTime,
@@ -155,7 +155,12 @@ impl Identity {
 
     /// The cluster's root certificate, DER.
     pub fn root(&self) -> Vec<u8> {
-        self.loaded.load().root.clone()
+        self.loaded.load().credentials.root.clone()
+    }
+
+    /// Returns the credentials, for a process that acts for this node.
+    pub fn credentials(&self) -> Credentials {
+        self.loaded.load().credentials.clone()
     }
 
     /// Returns the root that issued the certificate, and the root that peers are verified against.
@@ -233,7 +238,7 @@ impl LoadedIdentity {
             clients,
             with_root: Arc::new(CertifiedKey::new(whole, Arc::clone(&alone.key))),
             alone: Arc::new(alone),
-            root: credentials.root.clone(),
+            credentials: credentials.clone(),
             leads_to,
             begins,
             ends,

@@ -7,11 +7,12 @@ mod phases;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 use skep_harness::cluster::{Cluster, node};
 use skep_harness::{packages, programs};
+use skep_proto::task::LEASE;
 use tempfile::TempDir;
 
 use crate::SKEP;
@@ -321,6 +322,110 @@ fn postgres_loses_only_rows_that_are_younger_than_its_promoted_copy() {
     assert!(names.contains("rows.outdated-"), "{names}");
 }
 
+/// Returns the tasks that have committed rows, in the order of those.
+fn writers(scene: &Scene) -> Vec<String> {
+    let committed = scene.committed();
+    let tasks = committed.iter().filter_map(|row| row.split('|').nth(1));
+    let mut writers = Vec::from_iter(tasks.map(str::to_owned));
+    writers.dedup();
+    writers
+}
+
+fn sqlite() -> Scene {
+    let cluster = Cluster::up(SKEP, 1, 2);
+    load_sqlite(&cluster);
+    let scene = Scene::new(cluster, &SQLITE, "");
+    scene.refreshes("node-3");
+    scene
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_database_that_is_cut_off_has_stopped_before_its_copy_gets_a_writer() {
+    for has_daemon in [true, false] {
+        let scene = sqlite();
+        scene.refreshes("node-3");
+        scene.cluster.lab.cut("node-2").unwrap();
+        if !has_daemon {
+            scene.cluster.lab.kill_daemon("node-2").unwrap();
+        }
+        scene.status_says("skep volume promote rows");
+        scene.ok("volume promote rows");
+        scene.commits_on("node-3");
+        assert_eq!(writers(&scene).len(), 2, "{has_daemon}");
+    }
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_database_with_a_standby_copy_outlives_its_daemon_its_link_to_the_leader_and_the_leader() {
+    let scene = sqlite();
+    let cluster = &scene.cluster;
+    let lab = &cluster.lab;
+    let outlasts_a_lease = |outage: &str| {
+        std::thread::sleep(LEASE + Duration::from_secs(8));
+        let before = scene.committed().len();
+        cluster.until(&format!("it commits {outage}"), || {
+            scene.committed().len() > before + 10
+        });
+    };
+
+    lab.kill_daemon("node-2").unwrap();
+    outlasts_a_lease("without its daemon");
+    scene.restart("node-2");
+
+    let leader = lab.address(MANAGER).unwrap();
+    cluster.shell("node-2", &format!("ip route add blackhole {leader}"));
+    outlasts_a_lease("without a route to the leader");
+    cluster.shell("node-2", &format!("ip route del blackhole {leader}"));
+
+    lab.kill(MANAGER).unwrap();
+    outlasts_a_lease("without a leader");
+    assert_eq!(writers(&scene).len(), 1);
+    let count = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c skep-leases";
+    assert_eq!(cluster.shell("node-2", count), "1\n");
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn with_two_nodes_a_promotion_needs_the_statement_that_the_source_is_off() {
+    let cluster = Cluster::up(SKEP, 1, 1);
+    load_sqlite(&cluster);
+    cluster.skep_ok(MANAGER, "node update --availability pause node-1");
+    let create = "service create --name db --standby 1s --update-monitor 1s --mount source=rows,target=/rows";
+    let create = Vec::from_iter(create.split(' ').chain([
+        SQLITE.image,
+        "sh",
+        "-c",
+        "date >>/rows/starts; exec sleep 9999",
+    ]));
+    cluster.skep(MANAGER, &create);
+    cluster.skep_ok(MANAGER, "node update --availability active node-1");
+    cluster.until("the copy has data", || {
+        let copies = cluster.try_list(MANAGER, &["volume", "ls", "--cluster"]);
+        copies
+            .into_iter()
+            .flatten()
+            .any(|copy| copy["captured"].is_string())
+    });
+
+    cluster.lab.kill("node-2").unwrap();
+    let command = "volume promote --force rows";
+    cluster.until("status names the command", || {
+        cluster
+            .skep_output(MANAGER, "status --format json")
+            .out
+            .contains(command)
+    });
+    let refused = cluster.skep_output(MANAGER, "volume promote rows");
+    assert!(
+        refused.code != 0 && refused.err.contains(command),
+        "{refused:?}"
+    );
+    cluster.skep_ok(MANAGER, command);
+    assert_eq!(cluster.running(MANAGER, "db")[0]["node"], MANAGER);
+}
+
 #[test]
 #[ignore = "slow tier"]
 fn postgres_keeps_every_row_through_planned_switches() {
@@ -416,10 +521,7 @@ fn sqlite_on_xfs_leaves_a_full_standby_node_and_fails_over_by_itself() {
 
     scene.cluster.lab.heal("node-2").unwrap();
     scene.refreshes("node-2");
-    let committed = scene.committed();
-    let mut writers = Vec::from_iter(committed.iter().filter_map(|row| row.split('|').nth(1)));
-    writers.dedup();
-    assert_eq!(writers.len(), 2, "{writers:?}");
+    assert_eq!(writers(&scene).len(), 2);
 }
 
 #[test]

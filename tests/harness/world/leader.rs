@@ -189,6 +189,12 @@ impl Leader {
         self.look |= self.waiting.len() < before;
     }
 
+    /// Records leases, as the dispatcher does.
+    pub fn grant_leases(&self, tasks: &[TaskId], now: u64) {
+        self.live
+            .grant_leases(tasks, self.moments.at(now), DOWN_AFTER);
+    }
+
     /// A machine was heard. It gets a session only if this manager `may` begin one.
     pub fn hear(&mut self, heartbeat: Heartbeat, state: &State, now: u64, may: impl Fn() -> bool) {
         let at = self.moments.at(now);

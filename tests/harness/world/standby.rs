@@ -10,9 +10,10 @@ use std::time::Duration;
 use skep_manager::plan::fence;
 use skep_manager::plan::standby::{promotable, promotion};
 use skep_manager::state::{
-    Change, Entry, Standby, StandbyCapture, StandbyPhase, State, VolumeUser,
+    Change, Entry, Standby, StandbyCapture, StandbyPhase, State, VolumeOperation, VolumeUser,
 };
 use skep_manager::testing::{ErrorKind, Output, StandbyOutput, StandbyStep};
+use skep_proto::assignment::TaskData;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level::KNOWN;
 use skep_proto::node::{Availability, Node};
@@ -112,7 +113,7 @@ pub fn simulate_with_standby(
 
 fn database(is_automatic: bool) -> Change {
     let mut task = builders::task_spec();
-    task.fenced = true;
+    task.fenced = is_automatic;
     task.container.mounts = vec![Mount {
         source: MountSource::Volume(VolumeUse {
             name: Some(VOLUME.to_owned()),
@@ -178,28 +179,55 @@ impl World {
     }
 
     /// Renews the leases of the database by the real rule, on the machines that a leader with a quorum reaches.
-    fn renew_leases(&mut self, number: u64) {
+    fn renew_leases(&mut self, number: u64, leader: &Leader) {
         let manager = self.managers.get(&number);
         if self.standby.is_none() || !manager.is_some_and(|manager| manager.is_confirmed(self.now))
         {
             return;
         }
         let mut tasks = self.database_tasks();
-        tasks.retain(|(node, task)| {
-            self.reaches(number, *node) && fence::grants(&self.newest, *node, *task)
+        tasks.retain(|(node, id)| {
+            let task = self.newest.task(*id);
+            let asks = task.is_some_and(|task| {
+                fence::is_fenced(&self.newest, task) || fence::needs_lease(&self.newest, task)
+            });
+            asks && self.reaches(number, *node) && fence::grants(&self.newest, *node, *id)
         });
 
+        let tasks = Vec::from_iter(tasks.into_iter().map(|(_, task)| task));
+        leader.grant_leases(&tasks, self.now);
         let until = self.now + LEASE.as_secs() * 1000;
         if let Some(oracle) = &mut self.standby {
             oracle
                 .leases
-                .extend(tasks.into_iter().map(|(_, task)| (task, until)));
+                .extend(tasks.into_iter().map(|task| (task, until)));
         }
+    }
+
+    /// Returns the reports of leases that the managers have yet to commit.
+    fn report_leases(&self, number: u64, state: &State) -> Vec<Change> {
+        let has_lease = |id| {
+            self.standby
+                .iter()
+                .any(|oracle| oracle.leases.contains_key(&id))
+        };
+        let data = TaskData {
+            is_leased: true,
+            ..TaskData::default()
+        };
+        let is_news = |(node, id): &(NodeId, TaskId)| {
+            let task = state.task(*id).filter(|_| has_lease(*id));
+            self.reaches(number, *node) && task.is_some_and(|task| state.is_news(task, &data))
+        };
+        let tasks = self.database_tasks().into_iter().filter(is_news);
+        tasks
+            .map(|(_, id)| VolumeOperation::TaskData(id, data.clone()).into())
+            .collect()
     }
 
     /// Creates the database, keeps the nodes fit for it, and perhaps promotes its copy.
     pub(super) fn use_standby(&mut self, number: u64, leader: &mut Leader) {
-        self.renew_leases(number);
+        self.renew_leases(number, leader);
         let Some(oracle) = self
             .standby
             .as_ref()
@@ -217,17 +245,21 @@ impl World {
             node.spec.availability != Availability::Active
                 && tasks.all(|task| task.status.state.ended())
         };
-        let unfit = state
-            .nodes()
-            .filter(|node| node.description.level != KNOWN || is_drained(node));
+        let unfit = state.nodes().filter(|node| {
+            node.description.level != KNOWN || node.listen_addr().is_none() || is_drained(node)
+        });
         let mut changes = Vec::from_iter(unfit.map(|node| {
             let mut node = Node::clone(node);
             node.description.level = KNOWN;
+            node.description.door = Some(2377);
             node.spec.availability = Availability::Active;
             Change::PutNode(Arc::new(node))
         }));
         if state.service_named(SERVICE).is_none() {
             changes.push(database(is_automatic));
+        }
+        if !is_automatic {
+            changes.extend(self.report_leases(number, &state));
         }
 
         let mut entry = if !changes.is_empty() {
@@ -237,6 +269,7 @@ impl World {
             }
         } else if let Ok(standby) = promotable(&state, VOLUME)
             && !is_automatic
+            && fence::unstoppable_writer(&state, standby).is_none()
             && self.rng.in_thousand(30)
         {
             promotion(&state, standby, time)
@@ -253,21 +286,31 @@ impl World {
         let Some(oracle) = &self.standby else {
             return;
         };
+        let is_fenced = oracle.summary.is_automatic;
         let mut tasks = self.database_tasks();
         for (node, task) in &tasks {
-            // A task that has yet to get its first lease has not started on a real node.
+            // A fenced task that has yet to get its first lease has not started on a real node.
             let is_over = match oracle.leases.get(task) {
                 Some(until) => *until <= self.now,
-                None => self
-                    .newest
-                    .task(*task)
-                    .is_none_or(|task| task.status.state.ended()),
+                None => {
+                    (is_fenced || self.newest.node(*node).is_none())
+                        && self
+                            .newest
+                            .task(*task)
+                            .is_none_or(|task| task.status.state.ended())
+                }
             };
             if let Some(machine) = self.machines.get_mut(node).filter(|_| is_over) {
                 machine.kill(*task, self.now);
             }
         }
-        tasks.retain(|(_, task)| oracle.leases.get(task) > Some(&self.now));
+        tasks = self.database_tasks();
+        tasks.retain(|(_, task)| {
+            oracle
+                .leases
+                .get(task)
+                .map_or(!is_fenced, |until| *until > self.now)
+        });
         if tasks.len() > 1 {
             self.note(43, Err(format!("these tasks write at once: {tasks:?}")));
         }

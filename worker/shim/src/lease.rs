@@ -9,7 +9,8 @@ use skep_shim::plan::LaunchPlan;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The reason that a container is reported to have ended with.
-pub const EXPIRED: &str = "killed because its lease expired: this node could not reach the managers (--on-partition stop)";
+pub const EXPIRED: &str =
+    "killed because its lease expired: this node could not reach the managers";
 
 /// The lease of a container.
 pub struct Lease {

@@ -1,8 +1,8 @@
-//! Keeps the only writer of a share running while its node has lost only the managers.
+//! Keeps a task that runs under a lease without asking alive while its node has lost only the managers.
 //!
-//! Such a task runs under a lease. When the leader stops renewing it, the node asks the other nodes, and renews it itself if at
-//! least half of all have no leader. A leader replaces the task only after it has had sessions with more than half of the
-//! nodes for a whole lease, so both never happen at once.
+//! When the leader stops renewing the lease, the node asks the other nodes. One that has a leader asks that for the lease. If at least
+//! half of all have no leader, the node renews the lease itself. A leader takes the task for stopped only after it has had sessions
+//! with more than half of the nodes for a whole lease, so both never happen at once.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,12 +11,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use skep_netd::Kernel;
-use skep_proto::assignment::AssignedTask;
+use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::ids::TaskId;
+use skep_proto::node::Role;
 use skep_proto::task::LEASE;
-use skep_proto::wire;
+use skep_proto::wire::dispatch_client::DispatchClient;
 use skep_proto::wire::witness_client::WitnessClient;
 use skep_proto::wire::witness_server::Witness;
+use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -26,24 +28,42 @@ use crate::cluster::dial::Dial;
 use crate::node::clock::since_boot;
 
 /// From one round of requests to the next.
-const INTERVAL: Duration = Duration::from_secs(2);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// Leaves time for several rounds within one lease.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leader renews a lease each second.
 const OVERDUE: Duration = Duration::from_secs(3);
 
-/// Tells other nodes whether this one has a session with the leader.
-#[derive(Clone, Debug)]
-pub(crate) struct WitnessService(pub(crate) watch::Receiver<Option<SocketAddr>>);
+/// Tells other nodes whether this one has a session with the leader, and passes their requests for leases on.
+#[derive(Clone)]
+pub(crate) struct WitnessService {
+    pub(crate) manager: watch::Receiver<Option<SocketAddr>>,
+    pub(crate) dial: Dial,
+}
+
+impl WitnessService {
+    async fn renew(&self, manager: SocketAddr, tasks: Vec<Vec<u8>>) -> Option<Vec<Vec<u8>>> {
+        let mut client = DispatchClient::new((self.dial)(manager, Some(Role::Manager)).await.ok()?);
+        let granted = client.renew_leases(wire::LeasedTasks { tasks }).await;
+        Some(granted.ok()?.into_inner().tasks)
+    }
+}
 
 #[tonic::async_trait]
 impl Witness for WitnessService {
     async fn get_leader_contact(
         &self,
-        _request: Request<wire::GetLeaderContactRequest>,
+        request: Request<wire::GetLeaderContactRequest>,
     ) -> Result<Response<wire::GetLeaderContactResponse>, Status> {
-        let lost = self.0.borrow().is_none();
-        Ok(Response::new(wire::GetLeaderContactResponse { lost }))
+        let manager = *self.manager.borrow();
+        let granted = match manager {
+            Some(manager) => self.renew(manager, request.into_inner().tasks).await,
+            None => None,
+        };
+        Ok(Response::new(wire::GetLeaderContactResponse {
+            lost: manager.is_none(),
+            granted: granted.unwrap_or_default(),
+        }))
     }
 }
 
@@ -60,7 +80,7 @@ fn assigned<E: TaskRuntime, K: Kernel>(
         .cloned()
 }
 
-/// Gives a task's supervisor a lease. The managers rely on that of a share's writer only once they have heard of it.
+/// Gives a task's supervisor a lease. Unless its spec is fenced, the managers rely on that only once they have heard of it.
 pub(super) async fn pass_lease<E: TaskRuntime, K: Kernel>(
     agent: &Agent<E, K>,
     task: TaskId,
@@ -77,57 +97,87 @@ pub(super) async fn pass_lease<E: TaskRuntime, K: Kernel>(
     }
 }
 
+/// The tasks of a node whose leases other nodes can prolong.
+#[derive(Default)]
+pub(crate) struct LeasedTasks {
+    pub(crate) tasks: Vec<TaskId>,
+    pub(crate) witnesses: Vec<SocketAddr>,
+}
+
+impl LeasedTasks {
+    /// Waits until the node has such tasks.
+    pub(crate) async fn next(assignment: &mut watch::Receiver<Option<Arc<Assignment>>>) -> Self {
+        loop {
+            let leased = Self::of(assignment.borrow_and_update().as_deref());
+            if !leased.tasks.is_empty() {
+                return leased;
+            }
+            if assignment.changed().await.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    pub(crate) fn of(assignment: Option<&Assignment>) -> Self {
+        let mut leased = Self::default();
+        for task in assignment.iter().flat_map(|it| it.tasks.values()) {
+            if let Some(witnesses) = task.witnesses() {
+                leased.tasks.push(task.id);
+                witnesses.clone_into(&mut leased.witnesses);
+            }
+        }
+        leased
+    }
+
+    /// Returns those that may run for a [`LEASE`] from the start of this call.
+    pub(crate) async fn prolong(&self, dial: &Dial) -> Vec<TaskId> {
+        let tasks = Vec::from_iter(self.tasks.iter().map(|task| task.to_bytes()));
+        let ask = async |address: SocketAddr| {
+            let mut client = WitnessClient::new(dial(address, None).await.ok()?);
+            let request = wire::GetLeaderContactRequest {
+                tasks: tasks.clone(),
+            };
+            Some(client.get_leader_contact(request).await.ok()?.into_inner())
+        };
+        let mut responses = FuturesUnordered::new();
+        for address in &self.witnesses {
+            responses.push(tokio::time::timeout(REQUEST_TIMEOUT, ask(*address)));
+        }
+
+        // This node counts as one of them.
+        let mut without_leader = 1;
+        while without_leader * 2 < self.witnesses.len() + 1 {
+            let Some(response) = responses.next().await else {
+                return Vec::new();
+            };
+            let response = response.ok().flatten().unwrap_or_default();
+            if !response.granted.is_empty() {
+                let tasks = self.tasks.iter().copied();
+                return tasks
+                    .filter(|task| response.granted.contains(&task.to_bytes()))
+                    .collect();
+            }
+            without_leader += usize::from(response.lost);
+        }
+        self.tasks.clone()
+    }
+}
+
 /// Renews the leases that the leader does not. Never returns.
 pub(crate) async fn run<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, dial: Dial) {
     let mut assignment = agent.assignment();
     loop {
-        let current = assignment.borrow_and_update().clone();
-        let tasks = current.iter().flat_map(|current| current.tasks.values());
-        let mut writers =
-            Vec::from_iter(tasks.filter_map(|task| Some((task.id, task.witnesses()?))));
-        if writers.is_empty() {
-            // The agent holds the sender.
-            drop(assignment.changed().await);
-            continue;
-        }
-
+        let mut overdue = LeasedTasks::next(&mut assignment).await;
         let until = since_boot().saturating_add(LEASE);
-        writers.retain(|(task, _)| {
+        overdue.tasks.retain(|task| {
             let end = agent.leases().end_of(*task);
             end.is_none_or(|end| end.saturating_add(OVERDUE) < until)
         });
-        if let Some((_, witnesses)) = writers.first()
-            && have_lost_leader(&dial, witnesses).await
-        {
-            let passed = writers
-                .iter()
-                .map(|(task, _)| pass_lease(&agent, *task, until));
+        if !overdue.tasks.is_empty() {
+            let prolonged = overdue.prolong(&dial).await.into_iter();
+            let passed = prolonged.map(|task| pass_lease(&agent, task, until));
             futures_util::future::join_all(Vec::from_iter(passed)).await;
         }
         tokio::time::sleep(INTERVAL).await;
     }
-}
-
-/// Whether at least half of all nodes have no leader. This node counts as one of them.
-async fn have_lost_leader(dial: &Dial, others: &[SocketAddr]) -> bool {
-    let ask = |address: SocketAddr| async move {
-        let mut client = WitnessClient::new(dial(address, None).await.ok()?);
-        let response = client
-            .get_leader_contact(wire::GetLeaderContactRequest {})
-            .await;
-        Some(response.ok()?.get_ref().lost)
-    };
-    let requests = others
-        .iter()
-        .map(|address| tokio::time::timeout(REQUEST_TIMEOUT, ask(*address)));
-    let mut responses = FuturesUnordered::from_iter(requests);
-
-    let mut without_leader = 1;
-    while without_leader * 2 < others.len() + 1 {
-        match responses.next().await {
-            Some(response) => without_leader += usize::from(response == Ok(Some(true))),
-            None => return false,
-        }
-    }
-    true
 }

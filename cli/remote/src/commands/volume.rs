@@ -55,7 +55,11 @@ pub(crate) async fn run(client: &Client, command: VolumeCommand) -> anyhow::Resu
         VolumeCommand::Restore(args) => backup::restore(client, args).await,
         VolumeCommand::Move(args) => moves::run(client, args).await,
         VolumeCommand::Use(args) => cluster::use_copy(client, args).await,
-        VolumeCommand::Promote { name, detach } => promote::run(client, name, detach).await,
+        VolumeCommand::Promote {
+            name,
+            force,
+            detach,
+        } => promote::run(client, name, force, detach).await,
     }
 }
 

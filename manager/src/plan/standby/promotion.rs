@@ -9,7 +9,7 @@ use skep_proto::volume_move::{MovePhase, VolumeMove};
 use super::{active, owner, responds, unfit, users};
 use crate::plan::volumes::{self, Subject};
 use crate::plan::{fence, stateful, volume_move};
-use crate::state::{Entry, Standby, StandbyChange, State, VolumeOperation, slot_volumes};
+use crate::state::{Entry, Standby, StandbyChange, State, VolumeOperation};
 
 /// Why a volume has no standby copy that can be promoted.
 #[derive(Debug, thiserror::Error)]
@@ -142,6 +142,17 @@ pub fn promotable<'a>(state: &'a State, name: &str) -> Result<&'a Standby, Refus
     Err(Refusal(first.unwrap_or_else(none)))
 }
 
+/// Returns the command that promotes a copy, with the condition for it if there is one.
+pub(crate) fn command(state: &State, standby: &Standby, name: &str) -> String {
+    match fence::unstoppable_writer(state, standby) {
+        Some(_) => format!(
+            "make sure that {} is off, and run: skep volume promote --force {name}",
+            state.host(standby.source)
+        ),
+        None => format!("skep volume promote {name}"),
+    }
+}
+
 /// Returns the entry that promotes a copy.
 pub fn promotion(state: &State, standby: &Standby, now: ClusterTime) -> Entry {
     let aborted = Vec::from_iter(moves(state, standby).map(|record| record.id));
@@ -174,12 +185,6 @@ pub(crate) fn failover(state: &State, standby: &Standby, now: ClusterTime, wall:
     else {
         return false;
     };
-    let is_written_by = |task: &Task| {
-        let volumes = slot_volumes::owned_by_task(state, task);
-        volumes
-            .iter()
-            .any(|volume| volume.writable && standby.has(&volume.name))
-    };
     // Only the end of a lease shows that a task has stopped which its node has not reported.
     let may_run = |task: &Task| {
         let is_presumed =
@@ -188,7 +193,7 @@ pub(crate) fn failover(state: &State, standby: &Standby, now: ClusterTime, wall:
     };
     if state
         .tasks_on(standby.source)
-        .any(|task| may_run(task) && is_written_by(task))
+        .any(|task| may_run(task) && fence::writes(state, task, standby))
     {
         return false;
     }

@@ -388,7 +388,8 @@ impl Subject<'_> {
             .filter(|standby| standby.source == node)
             .map(|standby| {
                 let host = self.state.host(standby.node);
-                format!("to use the standby copy on {host}: skep volume promote {volume}")
+                let command = standby::command(self.state, standby, volume);
+                format!("to use the standby copy on {host}: {command}")
             });
         let others = spares.chain(restore).chain([empty]);
         promote.into_iter().chain(others).collect()

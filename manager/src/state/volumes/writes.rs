@@ -26,7 +26,7 @@ impl State {
     }
 
     /// Whether a node's report about a task would change the records.
-    pub(crate) fn is_news(&self, task: &Task, data: &TaskData) -> bool {
+    pub fn is_news(&self, task: &Task, data: &TaskData) -> bool {
         let Some(service) = self.service(task.service) else {
             return false;
         };

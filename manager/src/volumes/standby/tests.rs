@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use skep_proto::assignment::TaskData;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
 use skep_proto::node::{Availability, NodeState};
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
@@ -100,11 +101,72 @@ fn running_on(world: &World) -> Vec<u128> {
     running.filter_map(|task| Some(task.node?.bits())).collect()
 }
 
+/// Promotes the copy of a machine that is declared to be off.
 fn promote(world: &mut World) {
     let copy = standby::promotable(&world.state, "rows").unwrap();
-    let outcome = world.apply(standby::promotion(&world.state, copy, world.facts.now));
+    let off = fence::declare_off(&world.state, copy, true, world.facts.wall);
+    let outcome = world.apply(standby::promotion(&world.state, copy, world.facts.now).with(off));
     assert!(outcome.is_fully_applied(), "{outcome:?}");
     world.run(5);
+}
+
+#[test]
+fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired() {
+    let mut world = world_with(|_| {});
+    for node in 1..=3 {
+        world.edit_node(node, |node| node.description.door = Some(2377));
+    }
+    let task = world.state.tasks().next().unwrap().id;
+    assert!(
+        assign(&world.state, NodeId::new(1), 1).tasks[&task]
+            .witnesses()
+            .is_some()
+    );
+    world.turn(1, NodeState::Down);
+    let is_unstoppable = |world: &World| {
+        fence::unstoppable_writer(&world.state, world.state.standbys().next().unwrap()).is_some()
+    };
+    assert!(
+        is_unstoppable(&world),
+        "its node has not confirmed the lease"
+    );
+    let data = TaskData {
+        is_leased: true,
+        ..TaskData::default()
+    };
+    world.change(VolumeOperation::TaskData(task, data).into());
+    assert!(!is_unstoppable(&world));
+
+    // Another node passes its requests on, for longer than the managers wait for its own.
+    for node in [2, 3] {
+        let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
+        (seen.session, seen.is_steady) = (SessionState::Open, true);
+    }
+    world.liveness.leases.insert(task);
+    world.run(90);
+    assert!(fence::grants(&world.state, NodeId::new(3), task));
+
+    let copy = standby::promotable(&world.state, "rows").unwrap();
+    world.apply(standby::promotion(&world.state, copy, world.facts.now));
+    assert!(!fence::grants(&world.state, NodeId::new(3), task));
+    install(&mut world, true);
+    assert_eq!(running_on(&world), [0; 0]);
+
+    // Without a majority of witnesses, the node may have prolonged the lease itself.
+    world.liveness.leases.clear();
+    for (is_steady, running) in [(false, &[][..]), (true, &[2])] {
+        world
+            .liveness
+            .nodes
+            .get_mut(&NodeId::new(3))
+            .unwrap()
+            .is_steady = is_steady;
+        world.run(5);
+        install(&mut world, true);
+        list_volume(&mut world, 2);
+        world.run(5);
+        assert_eq!(running_on(&world), running);
+    }
 }
 
 #[test]

@@ -10,7 +10,7 @@ use crate::shim;
 use crate::shim::{Connection, ShimError};
 use rustix::process::Pid;
 use skep_shim::plan::IdMap;
-use skep_shim::protocol::{Exit, LaterRequest, Reply, Request, Stage};
+use skep_shim::protocol::{Exit, Reply, Request, Stage};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -294,26 +294,6 @@ impl Container {
             Reply::Done => Ok(()),
             _ => Err(self.failed("renew the lease of", ShimError::Garbled)),
         }
-    }
-
-    /// Like [`Self::lease`], for a container that had none at its start.
-    ///
-    /// # Errors
-    /// [`RuntimeError::Shim`], also if its supervisor is of a release that could not enforce the lease.
-    pub async fn lease_late(&self, until: Duration) -> Result<(), RuntimeError> {
-        let request = LaterRequest::Lease(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
-        let exchange = async {
-            let mut connection = Connection::open(&self.place.socket()).await?;
-            connection.send_later(&request, &[]).await?;
-            match connection.receive().await? {
-                Reply::Done => Ok(()),
-                Reply::Refused(why) => Err(ShimError::Refused(why)),
-                _ => Err(ShimError::Garbled),
-            }
-        };
-        let leased = tokio::time::timeout(REPLY_TIMEOUT, exchange).await;
-        let leased = leased.unwrap_or(Err(ShimError::Late(REPLY_TIMEOUT)));
-        leased.map_err(|source| self.failed("renew the lease of", source))
     }
 
     /// Unpauses it if it is paused. In cgroup v1 not even SIGKILL ends a frozen process.

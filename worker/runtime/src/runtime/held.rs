@@ -4,12 +4,22 @@ use super::container::REPLY_TIMEOUT;
 use super::paths::ContainerPaths;
 use super::{Container, RuntimeError};
 use crate::shim::{self, Connection, ShimError};
-use skep_shim::protocol::{Reply, Request};
+use skep_shim::protocol::{LaterRequest, Reply, Request};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 use tokio::net::UnixStream;
 
 impl Container {
+    /// Like [`Self::lease`], for a container that had none at its start.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Shim`], also if its supervisor is of a release that could not enforce the lease.
+    pub async fn lease_late(&self, until: Duration) -> Result<(), RuntimeError> {
+        let leased = lease_late(&self.place.socket(), until).await;
+        leased.map_err(|source| self.failed("renew the lease of", source))
+    }
+
     /// Has the supervisor keep up to three descriptors open until the container exits.
     ///
     /// # Errors
@@ -93,6 +103,19 @@ impl Supervisor {
         held.unwrap_or(Err(ShimError::Late(REPLY_TIMEOUT)))
     }
 
+    /// Like [`Container::lease_late`].
+    ///
+    /// # Errors
+    /// Fails if the supervisor is gone or does not respond.
+    pub async fn lease_late(&self, until: Duration) -> Result<(), ShimError> {
+        lease_late(&self.socket, until).await
+    }
+
+    /// Whether the supervisor has not exited.
+    pub async fn is_alive(&self) -> bool {
+        Connection::open(&self.socket).await.is_ok()
+    }
+
     /// Waits until the supervisor has exited, which it does with its container.
     pub async fn exited(&self) {
         // A request for the exit status would count as its delivery to a daemon.
@@ -100,4 +123,19 @@ impl Supervisor {
             while connection.receive().await.is_ok() {}
         }
     }
+}
+
+async fn lease_late(socket: &Path, until: Duration) -> Result<(), ShimError> {
+    let request = LaterRequest::Lease(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
+    let exchange = async {
+        let mut connection = Connection::open(socket).await?;
+        connection.send_later(&request, &[]).await?;
+        match connection.receive().await? {
+            Reply::Done => Ok(()),
+            Reply::Refused(why) => Err(ShimError::Refused(why)),
+            _ => Err(ShimError::Garbled),
+        }
+    };
+    let leased = tokio::time::timeout(REPLY_TIMEOUT, exchange).await;
+    leased.unwrap_or(Err(ShimError::Late(REPLY_TIMEOUT)))
 }

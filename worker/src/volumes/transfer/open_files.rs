@@ -28,7 +28,9 @@ enum Access {
     Mapped,
     /// A descriptor. Each write sets the change time before it begins, and has ended when its process is frozen.
     Open,
-    /// A writable shared mapping, or a descriptor for direct I/O, whose writes go on while its process is frozen.
+    /// A descriptor for direct I/O, whose writes go on while its process is frozen.
+    Direct,
+    /// A writable shared mapping.
     Writable,
 }
 
@@ -57,7 +59,7 @@ impl OpenFiles {
 
     /// Whether each of its writers at that moment sets a new change time with every write, and stops writing in a freeze.
     pub(super) fn has_only_descriptors(&mut self, about: &Metadata) -> bool {
-        self.access(about) < Some(Access::Writable)
+        self.access(about) < Some(Access::Direct)
     }
 
     /// Whether it had no shared mapping either. Any later write then causes an event of fanotify, or follows one.
@@ -104,10 +106,12 @@ impl Scan {
     }
 }
 
-/// Returns the files that some process has mapped for writing, or has open for direct I/O.
-pub(super) fn with_unseen_writers() -> io::Result<HashSet<FileId>> {
+/// Returns the files that some process has mapped for writing, or has open for direct I/O unless that is seen.
+pub(super) fn with_unseen_writers(sees_direct_io: bool) -> io::Result<HashSet<FileId>> {
     let mut files = list_files()?;
-    files.retain(|_, access| *access == Access::Writable);
+    files.retain(|_, access| {
+        *access == Access::Writable || *access == Access::Direct && !sees_direct_io
+    });
     Ok(files.into_keys().collect())
 }
 
@@ -188,7 +192,8 @@ fn descriptor_access(process: &Path, descriptor: &Path) -> io::Result<Access> {
     let flags = flags.and_then(|digits| u32::from_str_radix(digits.trim(), 8).ok());
     Ok(match flags.map(OFlags::from_bits_retain) {
         Some(flags) if !flags.contains(OFlags::DIRECT) => Access::Open,
-        _ => Access::Writable,
+        Some(_) => Access::Direct,
+        None => Access::Writable,
     })
 }
 

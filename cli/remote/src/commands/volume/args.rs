@@ -54,6 +54,9 @@ pub(crate) enum VolumeCommand {
         /// Volume name.
         #[arg(value_name = "VOLUME")]
         name: String,
+        /// State that the lost machine is off, and do not wait for its tasks to stop.
+        #[arg(long, short)]
+        force: bool,
         /// Do not wait until the services run.
         #[arg(long, short)]
         detach: bool,

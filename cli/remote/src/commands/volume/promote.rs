@@ -18,12 +18,18 @@ use crate::commands::watch::{self, args::WaitArgs};
 use crate::output;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The node only renames some directories.
+/// The lease of the old task ends within half of this, and the node only renames some directories.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) async fn run(client: &Client, name: String, detach: bool) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(
+    client: &Client,
+    name: String,
+    force: bool,
+    detach: bool,
+) -> anyhow::Result<ExitCode> {
     let message = wire::PromoteStandbyRequest {
         name: name.clone(),
+        force,
         ..Default::default()
     };
     let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
@@ -39,6 +45,10 @@ pub(super) async fn run(client: &Client, name: String, detach: bool) -> anyhow::
             response.volumes.join(", "),
             time(WallTime::from_unix_millis(captured)),
         ));
+    }
+
+    if response.has_writer && !force {
+        output::notice("Waiting until no task can write to the old copy.");
     }
 
     let copy = installed(client, &name, &response).await?;
@@ -101,9 +111,14 @@ async fn installed(
         }
 
         let reason = if copy.node_down {
-            "it is down"
+            "it is down".to_owned()
+        } else if copy.error.is_empty() && promotion.has_writer {
+            format!(
+                "a task on {} may still write; if that machine is off: skep volume promote --force {name}",
+                promotion.source
+            )
         } else {
-            &copy.error
+            copy.error
         };
         ensure!(
             started.elapsed() < TIMEOUT,

@@ -1,7 +1,7 @@
 //! Lets the passes of a capture compare only the written parts of large files. ext4 has no reflinks. On XFS, each clone
 //! splits a database's file into more extents, until the next one stops its writes for seconds.
 //!
-//! A file that is written through a mapping or with direct I/O is compared whole. In case a kernel has yet another way to
+//! A file that is written through a mapping is compared whole. In case a kernel has yet another way to
 //! write, a patched copy is verified after the freeze: it may differ from its source only where the trace has seen a later
 //! write. Blocks.
 
@@ -79,18 +79,19 @@ struct Traces {
     device: u64,
     writes: WriteTrace,
     mappings: MappingTrace,
-    /// The files that have had a writer with a mapping or with direct I/O. `None` if any may have had one.
+    /// The files that have had a writer that the trace does not show. `None` if any may have had one.
     unseen: Option<HashSet<Inode>>,
 }
 
 impl Traces {
     fn start(source: &File, (device, copy): Inode) -> io::Result<Self> {
+        let writes = WriteTrace::start(&format!("skep-{device}-{copy}"), source)?;
         Ok(Self {
             device: source.metadata()?.dev(),
-            writes: WriteTrace::start(&format!("skep-{device}-{copy}"), source)?,
             mappings: MappingTrace::start()?,
             // This comes last, so that the traces report what it misses.
-            unseen: Some(open_files::with_unseen_writers()?),
+            unseen: Some(open_files::with_unseen_writers(writes.shows_direct_io)?),
+            writes,
         })
     }
 

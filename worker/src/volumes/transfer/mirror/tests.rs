@@ -475,18 +475,57 @@ fn a_frozen_pass_compares_only_what_was_written_to_a_large_file() {
     assert!(large.mirror.verify(&|| Ok(())).unwrap());
 }
 
+/// Whether the kernel reports the end of direct I/O.
+fn shows_direct_io(file: &File) -> bool {
+    let name = format!("skep-test-{}", file.metadata().unwrap().ino());
+    write_trace::WriteTrace::start(&name, file)
+        .unwrap()
+        .shows_direct_io
+}
+
 #[test]
-fn a_writer_with_a_mapping_or_direct_io_has_the_whole_file_compared() {
+fn only_a_writer_that_the_trace_cannot_follow_has_the_whole_file_compared() {
     let mapped = "python3 -c 'import mmap; file = open(\"file\", \"r+b\"); mmap.mmap(file.fileno(), 0)[36864] = 0'";
-    let direct = "dd if=/dev/zero of=file bs=4k seek=9 count=1 oflag=direct conv=notrunc";
+    let direct = "dd if=/dev/zero of=file bs=16k seek=9 count=1 oflag=direct conv=notrunc";
     for writer in [mapped, direct] {
         let Some(mut large) = LargeFile::new() else {
             return;
         };
         shell(large.directories[0].path(), writer);
-        large.pass(Writers::Frozen, &|| Ok(())).unwrap();
+        let steps = Cell::new(0);
+        let count = || {
+            steps.update(|steps| steps + 1);
+            Ok(())
+        };
+        large.pass(Writers::Running, &count).unwrap();
         assert!(large.is_equal(), "{writer}");
+        let is_followed = writer == direct && shows_direct_io(&large.writer);
+        assert_eq!(steps.get() < 16, is_followed, "{writer}");
     }
+}
+
+#[test]
+fn the_end_of_direct_io_is_reported_with_its_range() {
+    let Some(large) = LargeFile::new().filter(|large| shows_direct_io(&large.writer)) else {
+        return;
+    };
+    let about = large.writer.metadata().unwrap();
+    let name = format!("skep-test-{}", about.ino());
+    let mut trace = write_trace::WriteTrace::start(&name, &large.writer).unwrap();
+    shell(
+        large.directories[0].path(),
+        "dd if=/dev/zero of=file bs=16k seek=20 count=1 oflag=direct conv=notrunc",
+    );
+
+    let mut seen = Vec::new();
+    let mut note =
+        |inode, touched| seen.extend((inode == (about.dev(), about.ino())).then_some(touched));
+    trace.drain(&mut note).unwrap();
+    assert_eq!(
+        seen.last(),
+        Some(&write_trace::Touched::Bytes(20 << 14..21 << 14)),
+        "{seen:?}"
+    );
 }
 
 #[test]
@@ -554,12 +593,16 @@ fn a_large_file_on_xfs_is_cloned_again_only_if_the_trace_cannot_follow_it() {
         for (writer, is_patched) in [
             (write.to_owned(), true),
             ("echo row >>file".to_owned(), true),
-            (format!("{write} seek=9 oflag=direct"), false),
+            (
+                format!("{write} seek=9 oflag=direct"),
+                shows_direct_io(&copy),
+            ),
+            ("fallocate -l 44M file".to_owned(), true),
             (mapped.to_owned(), false),
             ("fallocate -p -o 1000 -l 100 file".to_owned(), false),
             (
                 "truncate -s 39M file; truncate -s 40M file".to_owned(),
-                false,
+                true,
             ),
         ] {
             mirror.track(&source);

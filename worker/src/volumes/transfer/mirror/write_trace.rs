@@ -1,6 +1,6 @@
 //! Has the kernel report which bytes of files on ext4 or XFS are written; see its `Documentation/trace/ftrace.rst`.
 //!
-//! Writes to a mapping cause no event, and direct I/O only one at its start.
+//! Writes to a mapping cause no event. Direct I/O may end long after its start, and has an event for its end only since Linux 6.4.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -15,14 +15,16 @@ use skep_fs::walk::by_descriptor;
 /// A write has one event before its bytes change, and one after. The last event stands for truncation and for holes.
 const EXT4_EVENTS: &str = "ext4:ext4_write_begin ext4:ext4_da_write_begin ext4:ext4_write_end ext4:ext4_da_write_end \
                            ext4:ext4_journalled_write_end ext4:ext4_es_remove_extent";
-/// A write needs no event at its end, because XFS lets a read wait for it.
-const XFS_EVENTS: &str = "xfs:xfs_file_buffered_write xfs:xfs_file_direct_write xfs:xfs_file_dax_write xfs:xfs_setattr \
-                          xfs:xfs_free_file_space xfs:xfs_insert_file_space xfs:xfs_reflink_remap_extent_dest";
+/// A buffered write needs no event at its end, because XFS lets a read wait for it.
+const XFS_EVENTS: &str = "xfs:xfs_file_buffered_write xfs:xfs_file_direct_write xfs:xfs_file_dax_write \
+                          xfs:xfs_itruncate_extents_start xfs:xfs_free_file_space xfs:xfs_insert_file_space xfs:xfs_reflink_remap_extent_dest";
 /// The types of statfs(2).
 const EXT4: u32 = 0xEF53;
 const XFS: u32 = 0x5846_5342;
 /// The start of direct I/O on ext4. Its filter selects IOMAP_WRITE.
-const DIRECT_EVENT: &str = "events/iomap/iomap_iter";
+const DIRECT_START: &str = "events/iomap/iomap_iter";
+/// The end of direct I/O on both. It does not tell a read from a write.
+const DIRECT_END: &str = "events/iomap/iomap_dio_complete";
 /// For each processor. It holds the events of about 40,000 writes.
 const BUFFER_KIB: &str = "4096";
 /// The kernel formats at most a page at a time, and returns whole lines if that fits.
@@ -46,6 +48,7 @@ pub(super) enum Touched {
 /// A trace instance of its own, in a mount that no other program sees.
 #[derive(Debug)]
 pub(super) struct WriteTrace {
+    pub(super) shows_direct_io: bool,
     pipe: File,
     text: Vec<u8>,
     /// Closing it ends the trace and frees its buffers, also if the daemon is killed.
@@ -101,16 +104,24 @@ impl WriteTrace {
         ] {
             fs::write(file(name), value)?;
         }
+        // The kernel's own form of a device number.
+        let device = rustix::fs::major(device) << 20 | rustix::fs::minor(device);
+        let enable = |event, filter: String| {
+            fs::write(file(event).join("filter"), filter)?;
+            fs::write(file(event).join("enable"), "1")
+        };
         if !is_xfs {
-            // The kernel's own form of a device number.
-            let device = rustix::fs::major(device) << 20 | rustix::fs::minor(device);
-            let filter = format!("dev == {device} && flags & 1");
-            fs::write(file(DIRECT_EVENT).join("filter"), filter)?;
-            fs::write(file(DIRECT_EVENT).join("enable"), "1")?;
+            enable(DIRECT_START, format!("dev == {device} && flags & 1"))?;
         }
+        let shows_direct_io = file(DIRECT_END).exists();
+        if shows_direct_io {
+            enable(DIRECT_END, format!("dev == {device}"))?;
+        }
+
         let mut options = File::options();
         options.read(true).custom_flags(libc::O_NONBLOCK);
         Ok(Self {
+            shows_direct_io,
             pipe: options.open(file("trace_pipe"))?,
             text: vec![0; MAX_READ],
             _buffers: buffers,
@@ -126,7 +137,8 @@ impl WriteTrace {
                 length => length?,
             };
             for line in String::from_utf8_lossy(&self.text[..length]).lines() {
-                let (inode, touched) = parse(line).ok_or(io::ErrorKind::InvalidData)?;
+                let (inode, touched) =
+                    parse(line, self.shows_direct_io).ok_or(io::ErrorKind::InvalidData)?;
                 listener(inode, touched);
             }
             if length < SHORT_READ {
@@ -141,7 +153,7 @@ fn file_system(file: &File) -> Option<u32> {
 }
 
 /// Returns `None` for any other line, such as the one that counts lost events.
-fn parse(line: &str) -> Option<(Inode, Touched)> {
+fn parse(line: &str, shows_direct_io: bool) -> Option<(Inode, Touched)> {
     let mut words = line.split([' ', ',', ':', '[', '/', ')']).skip(1);
     let mut number = || {
         words.find_map(|word| match word.strip_prefix("0x") {
@@ -152,18 +164,28 @@ fn parse(line: &str) -> Option<(Inode, Touched)> {
     let [major, minor, inode] = [number()?, number()?, number()?];
     let device = rustix::fs::makedev(major.try_into().ok()?, minor.try_into().ok()?);
 
-    let event = line.split_once(": dev ")?.0;
-    if event == "xfs_file_buffered_write" {
-        // The size of the file comes first.
-        number()?;
-    } else if !event.starts_with("ext4_") {
-        return Some(((device, inode), Touched::Unknown));
-    }
-    let start = number()?;
-    let range = start..start.checked_add(number()?)?;
-    let touched = match event {
-        "ext4_es_remove_extent" => Touched::Blocks(range),
-        _ => Touched::Bytes(range),
+    let mut range_after = |skipped: usize| {
+        let mut numbers = std::iter::from_fn(&mut number).skip(skipped);
+        let start: u64 = numbers.next()?;
+        Some(start..start.saturating_add(numbers.next().unwrap_or(u64::MAX)))
+    };
+    // The lines of XFS, and that for the end of direct I/O, first have the size of the file.
+    let touched = match line.split_once(": dev ")?.0 {
+        "ext4_es_remove_extent" => Touched::Blocks(range_after(0)?),
+        event if event.starts_with("ext4_") => Touched::Bytes(range_after(0)?),
+        // A truncation has only the new size.
+        "xfs_file_buffered_write" | "xfs_itruncate_extents_start" => {
+            Touched::Bytes(range_after(1)?)
+        }
+        "iomap_iter" if shows_direct_io => Touched::Bytes(range_after(0)?),
+        "xfs_file_direct_write" if shows_direct_io => Touched::Bytes(range_after(1)?),
+        "iomap_dio_complete" => {
+            // The offset has already advanced by the result, which is negative for a failure.
+            let end = range_after(1)?.start;
+            let length = line.rsplit_once(" ret ")?.1.parse().unwrap_or(0);
+            Touched::Bytes(end.saturating_sub(length)..end)
+        }
+        _ => Touched::Unknown,
     };
     Some(((device, inode), touched))
 }
@@ -189,13 +211,24 @@ mod tests {
                 Some(Touched::Unknown),
             ),
             (
+                "iomap_dio_complete: dev 254:1 ino 0xc size 0x9000 offset 0x3000 flags DIRECT|0x400000 aio 1 error 0 ret 4096",
+                Some(Touched::Bytes(8192..12288)),
+            ),
+            (
+                "xfs_itruncate_extents_start: dev 254:1 ino 0xc disize 0x9000 new_size 0x2000",
+                Some(Touched::Bytes(8192..u64::MAX)),
+            ),
+            (
                 "xfs_file_buffered_write: dev 254:1 ino 0xc disize 0x9000 pos 0x2000 bytecount 0x64",
                 Some(Touched::Bytes(8192..8292)),
             ),
-            ("xfs_setattr: dev 254:1 ino 0xc", Some(Touched::Unknown)),
+            (
+                "xfs_free_file_space: dev 254:1 ino 0xc",
+                Some(Touched::Unknown),
+            ),
             ("CPU:0 [LOST 123 EVENTS]", None),
         ] {
-            assert_eq!(parse(line), expected.map(|touched| (inode, touched)));
+            assert_eq!(parse(line, false), expected.map(|touched| (inode, touched)));
         }
     }
 }
