@@ -63,10 +63,21 @@ struct Batch {
 impl Batch {
     /// Adds a change to `state`, and returns whether it fits.
     fn add(&mut self, state: &State, change: Change) -> bool {
-        self.bytes += encode_entry(&Entry::new(vec![state.compacted(change.clone())])).len();
+        self.count(state, &change);
         let fits = self.changes.is_empty() || !self.is_full();
         self.changes.extend(fits.then_some(change));
         fits
+    }
+
+    fn add_all(&mut self, state: &State, changes: Vec<Change>) {
+        for change in &changes {
+            self.count(state, change);
+        }
+        self.changes.extend(changes);
+    }
+
+    fn count(&mut self, state: &State, change: &Change) {
+        self.bytes += encode_entry(&Entry::new(vec![state.compacted(change.clone())])).len();
     }
 
     fn is_full(&self) -> bool {

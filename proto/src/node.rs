@@ -57,7 +57,7 @@ impl Node {
     pub fn listen_addr(&self) -> Option<SocketAddr> {
         let with_port = |port| SocketAddr::new(self.address, port);
         let manager = self.manager.as_ref().map(|manager| manager.address);
-        manager.or_else(|| self.description.door.map(with_port))
+        manager.or_else(|| self.description.listen_port.map(with_port))
     }
 }
 
@@ -151,7 +151,7 @@ pub struct NodeDescription {
     /// The address ranges of its routes, which no pool may overlap.
     pub routes: Vec<ipnet::Ipv4Net>,
     /// The port of its cluster listener, if reported.
-    pub door: Option<u16>,
+    pub listen_port: Option<u16>,
     /// The address for overlay traffic, if that is not the advertised one.
     pub data_path: Option<IpAddr>,
     /// Names of its volumes, ascending. Updated by reports, and kept when a new session opens.

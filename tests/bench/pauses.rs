@@ -107,7 +107,11 @@ pub fn of_a_node() -> anyhow::Result<Vec<Line>> {
             .count();
 
         let requests = &report.requests;
-        let longest_gap = requests.doors.iter().map(|door| door.longest_gap_ms).max();
+        let longest_gap = requests
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.longest_gap_ms)
+            .max();
         lines.push(Line {
             what: format!("a worker is paused for {seconds} s"),
             measured: format!(

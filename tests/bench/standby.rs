@@ -365,7 +365,11 @@ impl Bench {
         self.skep("volume rm rows --node node-2")?;
         self.refresh()?;
         self.cluster.lab.kill("node-3")?;
-        self.until(|| Ok(self.cluster.ready() == 2))?;
+        self.until(|| {
+            Ok(self
+                .skep("service ps --no-trunc db")?
+                .contains("until its lease expired"))
+        })?;
 
         let promoted = Timestamp::now();
         self.until(|| Ok(self.skep("volume promote rows").is_ok()))?;

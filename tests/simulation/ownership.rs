@@ -34,7 +34,7 @@ use crate::stateful::with_volume;
 impl Bench {
     /// Applies an operation as a manager does, from its stored form, and checks that a snapshot keeps the result.
     #[track_caller]
-    fn operate(&mut self, operation: VolumeOperation) {
+    pub(crate) fn operate(&mut self, operation: VolumeOperation) {
         let header = Entry {
             time: ClusterTime::from_millis(self.now),
             ..Entry::default()

@@ -28,6 +28,7 @@ pub use cluster::network::NodeNetwork;
 pub use cluster::{dial, identity, images as cluster_images};
 pub use containers::table::Counts;
 pub use containers::{LogSender, UserRemap, api_socket};
+pub use agent::witnesses::witness_while_locked;
 pub use lease_keeper::{LEASE_KEEPER_SUBCOMMAND, lease_keeper_main};
 pub use node::{features, metrics, resources};
 pub use rpc::streams;

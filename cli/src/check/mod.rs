@@ -66,7 +66,7 @@ pub(crate) fn fix_firewall() -> anyhow::Result<ExitCode> {
 
 fn fix_lines(findings: &[Finding]) -> Vec<String> {
     let misses = findings.iter().filter_map(|it| {
-        let fix = it.mend.as_deref()?;
+        let fix = it.fix.as_deref()?;
         Some(format!("{} is {}: {fix}", it.check, it.state.word()))
     });
     let mut lines: Vec<String> = misses.collect();
@@ -95,7 +95,7 @@ mod tests {
             check: check.to_owned(),
             state,
             found: String::new(),
-            mend: fix.map(str::to_owned),
+            fix: fix.map(str::to_owned),
         };
         let good = finding("a", State::Ok, None);
         let less = finding("c", State::Degraded, Some("e"));

@@ -66,10 +66,10 @@ fn classify(findings: Vec<Finding>, has_ports: bool) -> Verdict {
         check,
         state,
         found,
-        mend,
+        fix,
     } in findings
     {
-        let fix = mend.unwrap_or_default().replace(STAGED, "skep");
+        let fix = fix.unwrap_or_default().replace(STAGED, "skep");
         let can_wait = !has_ports && (check == "forwarding" || check.starts_with("port "));
         let list = match state {
             State::Ok => continue,
@@ -101,7 +101,7 @@ mod tests {
                 check: check.into(),
                 state: State::Missing,
                 found: String::new(),
-                mend: None,
+                fix: None,
             };
             let verdict = classify(vec![finding], has_ports);
             assert_eq!(

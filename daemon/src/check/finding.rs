@@ -12,7 +12,8 @@ pub struct Finding {
     /// What was found, and what does not work without it.
     pub found: String,
     /// A command or step that fixes the problem.
-    pub mend: Option<String>,
+    #[serde(rename = "mend")]
+    pub fix: Option<String>,
 }
 
 /// The outcome of a check.
@@ -44,7 +45,7 @@ impl Finding {
             check: check.into(),
             state: State::Ok,
             found: found.into(),
-            mend: None,
+            fix: None,
         }
     }
 
@@ -57,7 +58,7 @@ impl Finding {
             check: check.into(),
             state: State::Degraded,
             found: found.into(),
-            mend: Some(fix.into()),
+            fix: Some(fix.into()),
         }
     }
 
@@ -70,7 +71,7 @@ impl Finding {
             check: check.into(),
             state: State::Missing,
             found: found.into(),
-            mend: Some(fix.into()),
+            fix: Some(fix.into()),
         }
     }
 }

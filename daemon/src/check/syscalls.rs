@@ -161,7 +161,7 @@ fn openat2() -> Finding {
             check: "openat2".to_owned(),
             state: State::Missing,
             found: format!("{error}: paths in containers cannot be resolved safely"),
-            mend: Some("boot Linux 5.6 or newer".to_owned()),
+            fix: Some("boot Linux 5.6 or newer".to_owned()),
         },
     }
 }

@@ -27,7 +27,7 @@ fn states(findings: &[Finding]) -> Vec<(&str, State)> {
 /// Asserts that exactly the findings that are not ok have a fix.
 fn all_have_a_fix(findings: &[Finding]) {
     for it in findings {
-        assert_eq!(it.mend.is_some(), it.state != State::Ok, "{it:?}");
+        assert_eq!(it.fix.is_some(), it.state != State::Ok, "{it:?}");
         assert!(!it.found.is_empty(), "{it:?}");
     }
 }
@@ -98,11 +98,11 @@ fn network_probes_report_missing_privileges() {
     });
     let found = found.unwrap();
     assert_eq!(found.state, State::Missing);
-    assert!(found.mend.unwrap().contains("root"));
+    assert!(found.fix.unwrap().contains("root"));
     let full = io::Error::from_raw_os_error(libc::ENOSPC);
     let found = syscalls::namespace("network", "NET_NS", Err(full));
     assert_eq!(
-        found.mend.unwrap(),
+        found.fix.unwrap(),
         "sysctl -w user.max_net_namespaces=10000"
     );
 }
@@ -125,7 +125,7 @@ fn an_existing_device_fails_the_check_and_names_its_module() {
     assert_eq!(found.state, State::Missing);
     assert!(found.found.contains("no-such"), "{found:?}");
     assert_eq!(
-        found.mend.unwrap(),
+        found.fix.unwrap(),
         "modprobe veth, or boot a kernel with CONFIG_VETH"
     );
 }
@@ -135,7 +135,7 @@ fn a_missing_file_system_fails_the_check_and_leaves_nothing() {
     let directory = tempfile::tempdir().unwrap();
     let found = overlay::finding(directory.path(), "skep-no-such-system");
     assert_eq!(found.state, State::Missing);
-    assert_eq!(found.mend.unwrap(), "modprobe overlay");
+    assert_eq!(found.fix.unwrap(), "modprobe overlay");
     let left = directory.path().join(".skep-check-4194999/upper");
     fs::create_dir_all(&left).unwrap();
     assert_eq!(
@@ -211,8 +211,8 @@ fn ports_in_use_fail_the_check() {
         found.iter().all(|it| it.state == State::Missing),
         "{found:?}"
     );
-    assert!(found[0].mend.as_ref().unwrap().contains("--control-port"));
-    assert!(found[1].mend.as_ref().unwrap().contains("ss -lnup"));
+    assert!(found[0].fix.as_ref().unwrap().contains("--control-port"));
+    assert!(found[1].fix.as_ref().unwrap().contains("ss -lnup"));
 
     let _lock = crate::lock::take(directory.path()).unwrap();
     let found = machine::ports(directory.path(), control, path);

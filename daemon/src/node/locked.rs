@@ -16,6 +16,7 @@ use skep_proto::unlock::{Autolock, UnlockKey};
 use skep_worker::identity::KeySeal;
 use skep_worker::{CurrentRoots, Dial, dial};
 use tokio::net::TcpListener;
+use tokio_util::sync::CancellationToken;
 
 use super::state::{Active, IDENTITY_MISSING, LOCKED, Locked, MANAGER, Node, Phase};
 use crate::listener;
@@ -148,7 +149,14 @@ impl Node {
         let worker = self.work(&membership, deferred_dial(&identity)).await?;
         self.streams.open_locked(worker.streams(), LOCKED);
         tracing::warn!("{why}");
+        let stop = CancellationToken::new();
+        // If the port is taken, the unlock says so.
+        if let Ok(listener) = listener::listen_again(membership.listen) {
+            let witness = skep_worker::witness_while_locked(listener);
+            tokio::spawn(stop.clone().run_until_cancelled_owned(witness));
+        }
         Ok(Locked {
+            witness: Some(stop.drop_guard()),
             membership,
             worker,
             identity,
@@ -174,7 +182,10 @@ impl Node {
         };
         self.seal_with(vault.as_ref());
         let identity = Identity::new(&self.home.load()?.context(IDENTITY_MISSING)?)?;
-        let listener: TcpListener = listener::listen_again(membership.listen)?;
+        if let Phase::Locked(locked) = &mut *phase {
+            locked.witness = None;
+        }
+        let listener: TcpListener = listener::listen_soon(membership.listen).await?;
         let manager = match (number, vault) {
             (Some(raft), Some(vault)) => {
                 Some(self.manage((&membership, raft), &identity, vault).await?)

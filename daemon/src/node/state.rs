@@ -152,6 +152,8 @@ pub(super) struct Locked {
     pub(super) worker: Worker,
     /// The identity that the worker connects with, set on unlock.
     pub(super) identity: Arc<OnceLock<Identity>>,
+    /// Ends the listener that tells other nodes of the lock.
+    pub(super) witness: Option<tokio_util::sync::DropGuard>,
 }
 
 /// The result of `swarm init`.

@@ -113,7 +113,7 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
         }
         writeln!(out, "</table>")?;
     }
-    if report.requests.doors.is_empty() {
+    if report.requests.endpoints.is_empty() {
         return Ok(());
     }
     writeln!(
@@ -121,7 +121,7 @@ fn services(out: &mut String, report: &Report) -> std::fmt::Result {
         "<h3>Requests</h3>\n<table>\n<tr><th>Endpoint</th><th>Lost</th><th>Sent</th><th>Longest \
          gap</th><th>Affected for</th><th>Slowest</th><th>First error</th></tr>"
     )?;
-    for target in &report.requests.doors {
+    for target in &report.requests.endpoints {
         row(
             out,
             &[

@@ -123,7 +123,7 @@ impl Report {
         }
         less.requests.spans.clear();
         less.moments.truncate(20);
-        less.requests.doors.truncate(20);
+        less.requests.endpoints.truncate(20);
         less.services.truncate(50);
         let text = write(&less);
         if text.len() <= MAX_REPORT_BYTES {

@@ -11,7 +11,7 @@ const MAX_SPANS: usize = 2400;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RequestSample {
     /// Index of the endpoint, in the order given to [`Requests::new`].
-    pub door: usize,
+    pub endpoint: usize,
     /// Start time, in milliseconds of the watcher's clock.
     pub at: u64,
     /// Duration in milliseconds.
@@ -52,7 +52,8 @@ pub struct RequestReport {
     /// Number of requests lost.
     pub lost: u64,
     /// Statistics per endpoint.
-    pub doors: Vec<EndpointReport>,
+    #[serde(rename = "doors")]
+    pub endpoints: Vec<EndpointReport>,
     /// Requests sent and lost over time.
     pub spans: Vec<Span>,
 }
@@ -108,8 +109,8 @@ impl Requests {
     /// Records a request. An endpoint's requests arrive roughly in the order in which they started.
     pub fn take(&mut self, sample: &RequestSample) {
         let (Some(target), Some(since)) = (
-            self.endpoints.get_mut(sample.door),
-            self.since.get_mut(sample.door),
+            self.endpoints.get_mut(sample.endpoint),
+            self.since.get_mut(sample.endpoint),
         ) else {
             return;
         };
@@ -133,7 +134,7 @@ impl Requests {
         }
         if let Some(latest) = self
             .latest
-            .get_mut(sample.door)
+            .get_mut(sample.endpoint)
             .filter(|_| sample.error.is_some())
         {
             latest.lost = latest.lost.max(Some(sample.at));
@@ -214,7 +215,7 @@ impl Requests {
         RequestReport {
             sent: self.endpoints.iter().map(|target| target.sent).sum(),
             lost: self.lost(),
-            doors: self.endpoints.clone(),
+            endpoints: self.endpoints.clone(),
             spans,
         }
     }
@@ -226,7 +227,7 @@ mod tests {
 
     fn sample(at: u64, error: Option<&str>) -> RequestSample {
         RequestSample {
-            door: 0,
+            endpoint: 0,
             at,
             took: 10,
             error: error.map(str::to_owned),
@@ -246,7 +247,7 @@ mod tests {
             requests.take(&request);
         }
         let report = requests.report(1000);
-        let target = &report.doors[0];
+        let target = &report.endpoints[0];
         assert_eq!((report.sent, report.lost), (5, 3));
         assert_eq!((target.longest_gap_ms, target.affected_ms), (1200, 2010));
         assert_eq!(target.first_error.as_deref(), Some("refused"));
@@ -267,7 +268,7 @@ mod tests {
             requests.take(&sample(number * SPAN_MS, None));
         }
         requests.take(&RequestSample {
-            door: 7,
+            endpoint: 7,
             ..sample(0, None)
         });
         let report = requests.report(0);

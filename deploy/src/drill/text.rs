@@ -28,7 +28,7 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
         writeln!(out, "  - {reason}")?;
     }
     writeln!(out)?;
-    let targets = report.requests.doors.iter();
+    let targets = report.requests.endpoints.iter();
     let width = targets.map(|target| target.name.len()).fold(28, usize::max);
     for (name, value) in rows(report) {
         writeln!(out, "  {name:<width$} {value}")?;
@@ -42,7 +42,7 @@ fn write(out: &mut String, report: &Report) -> std::fmt::Result {
             service.desired
         )?;
     }
-    for target in &report.requests.doors {
+    for target in &report.requests.endpoints {
         write!(
             out,
             "  {:<width$} {} of {} requests lost, longest gap {}, slowest {}",

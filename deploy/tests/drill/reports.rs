@@ -253,7 +253,7 @@ fn a_verdict_names_each_reason() {
     let asked = |error: Option<&str>| {
         let mut requests = Requests::new(["web".to_owned()]);
         requests.take(&RequestSample {
-            door: 0,
+            endpoint: 0,
             at: 11_000,
             took: 5,
             error: error.map(str::to_owned),
@@ -308,7 +308,7 @@ fn a_report_renders_as_text_html_and_json() {
     let mut requests = Requests::new(["web at <b>".to_owned()]);
     for number in 0..20_000 {
         requests.take(&RequestSample {
-            door: 0,
+            endpoint: 0,
             at: 9_000 + number * 250,
             took: 5,
             error: (number % 3 == 0).then(|| "\"late\" & lost".to_owned()),

@@ -10,6 +10,7 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::Control;
+use crate::plan::{fence, standby};
 use crate::plan::level;
 use crate::raft::Voting;
 use crate::rpc::{errors, resolve};
@@ -99,6 +100,12 @@ impl Control {
             }
             return Err(Status::failed_precondition(format!(
                 "node {name} is up; run skep swarm leave on that node first, or use --force"
+            )));
+        }
+        let mut sources = standby::active(&state).filter(|copy| copy.source == node.id);
+        if !force && sources.any(|copy| fence::unstoppable_writer(&state, copy).is_some()) {
+            return Err(Status::failed_precondition(format!(
+                "a task on {name} may still write to a volume with a standby copy; make sure that the machine is off, and use --force"
             )));
         }
         let change = Change::DeleteNode {

@@ -217,6 +217,12 @@ impl Control {
                 standby::command(&state, copy, name)
             )));
         }
+        if !message.force && fence::awaits_lease(&state, copy) {
+            return Ok(wire::PromoteStandbyResponse {
+                is_deferred: true,
+                ..response(copy.node, Some(copy))
+            });
+        }
         let mut changes = standby::promotion(&state, copy, now).changes;
         changes.extend(declare_off(copy));
         self.commit(id, Answer::Node(copy.node), changes).await?;

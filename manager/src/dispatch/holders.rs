@@ -15,7 +15,7 @@ pub struct Holder {
     /// Its hostname.
     pub name: String,
     /// The address of its server for other nodes, if known.
-    pub door: Option<SocketAddr>,
+    pub address: Option<SocketAddr>,
     /// Its availability.
     pub state: HolderState,
 }
@@ -57,7 +57,7 @@ pub fn holders(state: &State, seen: &Liveness, image: Digest, requester: NodeId)
         };
         Some(Holder {
             name: node.description.hostname.clone(),
-            door: node.listen_addr(),
+            address: node.listen_addr(),
             state,
         })
     });

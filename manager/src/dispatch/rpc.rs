@@ -244,7 +244,7 @@ fn holder(holder: Holder) -> wire::Holder {
     };
     wire::Holder {
         name: holder.name,
-        door: holder.door.map(wire::Address::from),
+        door: holder.address.map(wire::Address::from),
         state: state.into(),
     }
 }

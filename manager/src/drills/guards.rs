@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use skep_proto::drill::{Drill, DrillKind, LABEL};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::service::Service;
-use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::task::{LEASE, Slot, Task, TaskState};
 
 use super::{
     AffectedService, DrillImpact, DrillPlanner, Variant, Voters, has_container, is_up, name, runs,
@@ -328,8 +328,10 @@ impl DrillPlanner<'_> {
                 } else if !is_global && self.options.lasts >= timeout {
                     Some(Purpose::NodeLoss)
                 } else {
-                    // Its lease may be about to expire when the cut begins.
-                    (kind.cuts() && fence::is_fenced(state, task)).then_some(Purpose::Kill)
+                    // The lease of a fenced task may be about to expire when the cut begins. Any node renews that of another.
+                    let loses_lease = fence::is_fenced(state, task)
+                        || fence::is_leased(state, task) && self.options.lasts > LEASE / 2;
+                    (kind.cuts() && loses_lease).then_some(Purpose::Kill)
                 }
             }
         }

@@ -19,6 +19,7 @@ use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::draft::Draft;
+use super::liveness::{RESTART_GRACE, Unresponsive};
 use super::{SessionState, data, node_loss, orchestrate};
 use crate::state::{Change, Standby, StandbyPhase, State, slot_volumes};
 
@@ -29,6 +30,9 @@ pub const WAIT: Duration = LEASE.saturating_add(Duration::from_secs(2));
 const MIN_NODES: usize = 3;
 /// How often the leader looks whether it has enough witnesses.
 const WITNESS_CHECK: Duration = Duration::from_secs(1);
+
+/// How long a node may take to learn of a new witness.
+const DELIVERY: Duration = Duration::from_secs(2);
 
 const WAITING: &str = "its node is unreachable; waiting for its lease to expire";
 const EXPIRED: &str = "its node was unreachable until its lease expired";
@@ -57,7 +61,8 @@ fn is_spec_fenced(state: &State, task: &Task) -> bool {
     spec.is_some_and(|spec| spec.fenced)
 }
 
-fn is_leased(state: &State, task: &Task) -> bool {
+/// Whether a task runs under a lease although its spec is not fenced.
+pub(crate) fn is_leased(state: &State, task: &Task) -> bool {
     state.task_condition(task.id, &task.status).is_leased
 }
 
@@ -111,6 +116,17 @@ pub(crate) fn writers<'a>(
     tasks.filter(|task| !task.status.state.ended() && writes(state, task, standby))
 }
 
+/// Whether a promotion is to wait for a lease that ends by itself. That of a fenced task, or of one whose node only has a disk
+/// fault, ends only after the promotion.
+pub fn awaits_lease(state: &State, standby: &Standby) -> bool {
+    let is_silent = state.node(standby.source).is_some_and(|node| {
+        state.is_down(node.id)
+            && node.spec.availability != Availability::Drain
+            && node.description.disk_fault.is_empty()
+    });
+    is_silent && writers(state, standby).any(|task| is_leased(state, task) && !is_fenced(state, task))
+}
+
 /// Returns a writer of a lost source that nothing will stop, unless a user has given that node up.
 pub fn unstoppable_writer<'a>(state: &'a State, standby: &Standby) -> Option<&'a Task> {
     let source = state
@@ -140,8 +156,11 @@ pub fn declare_off(
 ) -> Vec<Change> {
     let source = state.node(standby.source);
     let is_drained = source.is_some_and(|node| node.spec.availability == Availability::Drain);
-    let is_off = state.is_away(standby.source) && (is_forced || is_drained);
-    let ended = writers(state, standby).filter(|task| is_off && !is_fenced(state, task));
+    let ended = writers(state, standby).filter(|task| {
+        // A drain asks for no statement about the machine, so a lease that will end is waited for.
+        let is_off = is_forced || is_drained && !(is_leased(state, task) && has_enough_nodes(state));
+        is_off && state.is_away(standby.source) && !is_fenced(state, task)
+    });
     ended
         .map(|task| orphaned(task.id, DECLARED_OFF, wall))
         .collect()
@@ -173,18 +192,23 @@ pub fn unfenced_share(state: &State, node: NodeId) -> Option<&str> {
 
 /// Whether the leader has had sessions with more than half of the nodes for a whole lease. None of them has prolonged one.
 fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
-    // The silent node does not know those that have joined since.
-    let away_ms =
-        u64::try_from(draft.now.since(silent.status.since).as_millis()).unwrap_or(u64::MAX);
-    let lost_at = draft.wall.unix_millis().saturating_sub(away_ms);
+    // The silent node does not know those that have joined since it went down, and may not know those from just before.
+    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    let down_at = (draft.wall.unix_millis()).saturating_sub(millis(draft.now.since(silent.status.since)));
+    let silence = match draft.unresponsive.get(&silent.id) {
+        Some(Unresponsive::Stopped) => RESTART_GRACE,
+        _ => node_loss::period(&draft.state),
+    };
+    let informed_at = down_at.saturating_sub(millis(silence.saturating_add(DELIVERY)));
     let known = witnesses(&draft.state)
-        .filter(|node| node.created.unix_millis() <= lost_at || node.id == silent.id);
+        .filter(|node| node.created.unix_millis() <= down_at || node.id == silent.id);
 
-    let (steady, others): (Vec<_>, Vec<_>) = known.partition(|node| {
+    let (mut steady, others): (Vec<_>, Vec<_>) = known.partition(|node| {
         let seen = draft.seen.nodes.get(&node.id);
         node.id != silent.id
             && seen.is_some_and(|seen| seen.session == SessionState::Open && seen.is_steady)
     });
+    steady.retain(|node| node.created.unix_millis() <= informed_at);
     steady.len() > others.len()
 }
 
@@ -228,7 +252,7 @@ fn is_unreachable(state: &State, node: NodeId) -> bool {
     state.node(node).is_none() || state.is_down(node)
 }
 
-/// Revokes the leases of a task that is given up with its node.
+/// Revokes the leases of a task that has some, and is given up with its node.
 ///
 /// Leases are granted until the node's loss is committed, which may take any time. So the wait begins only in a pass
 /// that starts from that commit.
@@ -240,7 +264,7 @@ pub(super) fn revoke(draft: &mut Draft<'_>, id: TaskId) {
         .node
         .is_some_and(|node| is_unreachable(draft.base, node));
     let given_up = task.desired > TaskState::Running && task.lease_end.is_none();
-    if committed && given_up && is_fenced(&draft.state, &task) {
+    if committed && given_up {
         let mut task = Task::clone(&task);
         task.lease_end = Some(draft.now.after(WAIT));
         WAITING.clone_into(&mut task.status.error);
@@ -284,7 +308,11 @@ pub(super) fn end_expired(draft: &mut Draft<'_>) {
 
 /// Ends the tasks on down nodes whose leases are never revoked, once nobody has asked for them for a whole lease.
 fn end_unrenewed(draft: &mut Draft<'_>) {
-    let earliest = (draft.seen.leading_since).after(WAIT + node_loss::period(&draft.state));
+    let earliest = draft
+        .seen
+        .leading_since
+        .after(WAIT)
+        .after(node_loss::period(&draft.state));
     for node in Vec::from_iter(draft.state.down_nodes().cloned()) {
         let state = &draft.state;
         let leased = state.tasks_on(node.id).filter(|task| {

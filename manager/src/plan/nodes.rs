@@ -39,7 +39,9 @@ pub(super) fn update_and_evict(draft: &mut Draft<'_>) {
                 withdraw_outdated(draft, id);
                 evict_from_down_node(draft, &node, turns.get(&id).copied(), help);
                 for task in live_on(draft, id) {
-                    fence::revoke(draft, task.id);
+                    if fence::is_fenced(&draft.state, &task) {
+                        fence::revoke(draft, task.id);
+                    }
                 }
             }
             Some(node) if node.spec.availability.drains() => drain(draft, &node),
@@ -385,7 +387,7 @@ fn give_up_all(draft: &mut Draft<'_>, node: NodeId, why: &str) {
         if task.desired <= TaskState::Running {
             orchestrate::end(draft, task.id);
         }
-        if fence::is_fenced(&draft.state, &task) {
+        if fence::is_fenced(&draft.state, &task) || fence::is_leased(&draft.state, &task) {
             fence::revoke(draft, task.id);
             continue;
         }

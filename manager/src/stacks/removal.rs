@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use skep_proto::service::Service;
 
-use super::{LEASE, Pass, entry};
+use super::{Batch, LEASE, Pass, entry};
 use crate::state::stacks::{Phase, Release};
 use crate::state::{Entry, State};
 
@@ -20,10 +20,17 @@ impl Pass<'_> {
                 .next()
                 .is_some();
         if has_work {
-            let name = next_unneeded(self.state, &release.spec.stack)?;
             let mut release = release.clone();
-            let removals = self.remove(&mut release, vec![name]);
-            return Some(entry(release, removals));
+            let mut batch = Batch::default();
+            for name in unneeded(self.state, &release.spec.stack) {
+                if batch.is_full() {
+                    break;
+                }
+                // A service goes with its jobs, even if that exceeds the batch.
+                let removals = self.remove(&mut release, vec![name]);
+                batch.add_all(self.state, removals);
+            }
+            return (!batch.changes.is_empty()).then(|| entry(release, batch.changes));
         }
 
         if release.doomed_volumes().next().is_some() {
@@ -34,7 +41,8 @@ impl Pass<'_> {
     }
 }
 
-fn next_unneeded(state: &State, stack: &str) -> Option<String> {
+/// Returns the services of a stack that no other needs any more.
+fn unneeded(state: &State, stack: &str) -> Vec<String> {
     let is_stopping = |service: &Service| {
         state.tasks_of(service.id).any(|task| {
             !task.status.state.ended() && task.node.is_some_and(|node| !state.is_down(node))
@@ -46,7 +54,12 @@ fn next_unneeded(state: &State, stack: &str) -> Option<String> {
     let users = state.stack_services(stack).chain(stopping);
     let users = BTreeSet::from_iter(users.map(|service| &service.spec.name));
 
-    let mut services = state.stack_services(stack);
-    let unneeded = services.find(|service| state.dependents(service).is_disjoint(&users))?;
-    Some(unneeded.spec.name.clone())
+    let needed = state.needed_by(stack, &users);
+    let names = state
+        .stack_services(stack)
+        .map(|service| &service.spec.name);
+    names
+        .filter(|name| !needed.contains(name))
+        .cloned()
+        .collect()
 }

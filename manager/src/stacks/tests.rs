@@ -549,7 +549,7 @@ fn a_one_off_service_is_waited_for_and_never_rolled_back() {
 }
 
 #[test]
-fn a_rollback_returns_many_services_and_secrets_with_few_entries() {
+fn many_services_and_secrets_are_rolled_back_and_removed_with_few_entries() {
     const COUNT: u128 = 30;
     let names = Vec::from_iter((0..COUNT).map(|number| format!("s{number}")));
     let mut spec = shop();
@@ -582,4 +582,16 @@ fn a_rollback_returns_many_services_and_secrets_with_few_entries() {
     let entries = BTreeSet::from_iter(world.state.files().map(|file| file.version));
     assert_eq!(entries.len(), 1);
     assert!(world.release_entries < 15, "{}", world.release_entries);
+
+    world.release_entries = 0;
+    let removal = ReleaseSpec {
+        stack: STACK.to_owned(),
+        prune: true,
+        ..ReleaseSpec::default()
+    };
+    let id = start(&mut world, removal);
+    step(&mut world, id, ClientStep::Remove(&Default::default()));
+    world.run(20);
+    assert_eq!(world.state.stack_services(STACK).count(), 0);
+    assert!(world.release_entries < 8, "{}", world.release_entries);
 }

@@ -379,12 +379,10 @@ impl State {
     /// Returns the names of the services that depend on `service`, directly or not, in the files that are in force.
     pub(crate) fn dependents(&self, service: &Service) -> BTreeSet<&String> {
         let name = &service.spec.name;
-        let in_force = self
-            .releases_of(service)
-            .find(|release| release.phase != Phase::RolledBack && !release.is_removal());
-        let members = in_force
+        let stack = service.spec.labels.get(STACK_LABEL);
+        let members = stack
             .into_iter()
-            .flat_map(|release| &release.spec.members);
+            .flat_map(|stack| self.members_in_force(stack));
 
         // Only later members count, so that no two services wait for each other.
         let mut found = BTreeSet::new();
@@ -399,6 +397,28 @@ impl State {
         }
         found.remove(name);
         found
+    }
+
+    /// Returns the members of a stack that have one of `users` among their [dependents](Self::dependents).
+    pub(crate) fn needed_by(&self, stack: &str, users: &BTreeSet<&String>) -> BTreeSet<&String> {
+        let members = self.members_in_force(stack).iter().rev();
+        let mut wanted = BTreeSet::new();
+        let mut needed = BTreeSet::new();
+        for member in members {
+            let is_needed = wanted.contains(&member.name);
+            needed.extend(is_needed.then_some(&member.name));
+            if is_needed || users.contains(&member.name) {
+                wanted.extend(member.depends_on.iter().map(|other| &other.name));
+            }
+        }
+        needed
+    }
+
+    fn members_in_force(&self, stack: &str) -> &[Member] {
+        let in_force = self.releases(stack).iter().rfind(|release| {
+            release.number > 0 && release.phase != Phase::RolledBack && !release.is_removal()
+        });
+        in_force.map_or(&[], |release| &release.spec.members)
     }
 
     /// Returns the recorded volumes whose names start with `prefix`.

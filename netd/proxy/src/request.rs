@@ -126,11 +126,13 @@ impl Client {
         let entry =
             find(path).ok_or_else(|| unrouted((StatusCode::NOT_FOUND, NO_ROUTE.to_owned())))?;
         // A task might read the path as one that another route restricts.
-        if let Some(normal) = &normalized(path)
-            && (has_dot_segment(normal)
-                || table
-                    .find(&host, normal, &origin)
-                    .is_none_or(|it| !Arc::ptr_eq(it, entry)))
+        let normal = normalized(path);
+        let has_other_route = |normal: &str| {
+            let other = table.find(&host, normal, &origin);
+            has_dot_segment(normal) || other.is_none_or(|it| !Arc::ptr_eq(it, entry))
+        };
+        if normal.as_deref().is_some_and(has_other_route)
+            || table.evades_by_case(entry, &host, normal.as_deref().unwrap_or(path))
         {
             return Err(bad("the path is ambiguous"));
         }

@@ -118,6 +118,30 @@ impl Table {
         })
     }
 
+    /// Whether a path has reached `found` only because its case differs from that of a longer, restricted route. Many servers
+    /// ignore the case.
+    pub fn evades_by_case(&self, found: &Arc<Entry>, host: &str, path: &str) -> bool {
+        let is_evaded = |entry: &Arc<Entry>| {
+            let route = &entry.route;
+            let prefix = route.prefix();
+            let differs_in_case = |(start, rest): (&str, &str)| {
+                start != prefix
+                    && start.eq_ignore_ascii_case(prefix)
+                    && route.matches(&format!("{prefix}{rest}"))
+            };
+            prefix.len() > found.route.prefix().len()
+                && route.is_restricted()
+                && path
+                    .split_at_checked(prefix.len())
+                    .is_some_and(differs_in_case)
+        };
+        let own = self.hosts.get(host).map_or(&[][..], Vec::as_slice);
+        let wildcard = || self.hosts.get(&skep_proto::route::wildcard_of(host)?);
+        own.iter().any(is_evaded)
+            || !own.iter().any(|entry| Arc::ptr_eq(entry, found))
+                && wildcard().is_some_and(|entries| entries.iter().any(is_evaded))
+    }
+
     /// Returns the route for HTTPS ahead of which an HTTP router has got a request. Its redirects and rate limit still apply.
     pub fn overtaken(
         &self,

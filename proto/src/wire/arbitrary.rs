@@ -258,7 +258,7 @@ impl Generator {
                 labels: self.map(),
                 routes: self.list(Self::subnet),
                 data_path: self.option(|draw| draw.0.random::<[u8; 4]>().into()),
-                door: self.option(|draw| draw.0.random_range(1..=u16::MAX)),
+                listen_port: self.option(|draw| draw.0.random_range(1..=u16::MAX)),
                 volumes: self.list(Self::text),
                 generic: self
                     .list(|draw| (draw.text(), draw.0.random()))

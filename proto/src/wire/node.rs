@@ -105,7 +105,7 @@ impl From<&NodeDescription> for wire::NodeDescription {
                 .then(|| (&description.network).into()),
             labels: description.labels.clone(),
             routes: description.routes.iter().map(|net| (*net).into()).collect(),
-            door: description.door.map(u32::from),
+            door: description.listen_port.map(u32::from),
             data_path: description.data_path.map(address_bytes),
             volumes: description.volumes.clone(),
             generic: description.generic.clone(),
@@ -129,7 +129,7 @@ impl TryFrom<wire::NodeDescription> for NodeDescription {
             network: optional(from.network, "network")?.unwrap_or_default(),
             labels: from.labels,
             routes: list(from.routes, "routes")?,
-            door: from
+            listen_port: from
                 .door
                 .map(|port| network_port(port, "door"))
                 .transpose()?,

@@ -51,6 +51,7 @@ exec postgres -c listen_addresses= -c unix_socket_directories=/tmp -c jit=off -c
     (select sum(tbalance) from pgbench_tellers), (select sum(bbalance) from pgbench_branches)])")""#,
 };
 
+/// Its table is large enough for the trace of direct I/O.
 const MARIADB: Database = Database {
     image: "localhost/mariadb:1",
     archive: || {
@@ -68,7 +69,7 @@ const MARIADB: Database = Database {
 test -w /out && (
   until $sql -e 'create database bank'; do sleep 0.1; done
   $sql bank -e "create table acked (id int primary key); create table accounts (id int primary key, balance bigint, filler text);
-    insert into accounts select seq, 0, repeat('x', 300) from seq_1_to_20000"
+    insert into accounts select seq, 0, repeat('x', 2000) from seq_1_to_20000"
   transfers | $sql bank >>/out/acked
 ) &
 exec mariadbd --no-defaults --user=root --datadir=/rows --socket=/rows/socket --tmpdir=/dev/shm --skip-networking --skip-grant-tables \

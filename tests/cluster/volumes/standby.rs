@@ -7,7 +7,7 @@ mod phases;
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 use skep_harness::cluster::{Cluster, node};
@@ -342,17 +342,20 @@ fn sqlite() -> Scene {
 #[test]
 #[ignore = "slow tier"]
 fn a_database_that_is_cut_off_has_stopped_before_its_copy_gets_a_writer() {
-    for has_daemon in [true, false] {
+    for then in ["nothing", "the daemon dies", "the node is removed"] {
         let scene = sqlite();
         scene.refreshes("node-3");
         scene.cluster.lab.cut("node-2").unwrap();
-        if !has_daemon {
+        if then == "the daemon dies" {
             scene.cluster.lab.kill_daemon("node-2").unwrap();
         }
         scene.status_says("skep volume promote rows");
+        if then == "the node is removed" {
+            scene.ok("node rm node-2");
+        }
         scene.ok("volume promote rows");
         scene.commits_on("node-3");
-        assert_eq!(writers(&scene).len(), 2, "{has_daemon}");
+        assert_eq!(writers(&scene).len(), 2, "{then}");
     }
 }
 
@@ -363,7 +366,8 @@ fn a_database_with_a_standby_copy_outlives_its_daemon_its_link_to_the_leader_and
     let cluster = &scene.cluster;
     let lab = &cluster.lab;
     let outlasts_a_lease = |outage: &str| {
-        std::thread::sleep(LEASE + Duration::from_secs(8));
+        let end = Instant::now() + LEASE + Duration::from_secs(8);
+        cluster.until("a lease is over", || Instant::now() > end);
         let before = scene.committed().len();
         cluster.until(&format!("it commits {outage}"), || {
             scene.committed().len() > before + 10
@@ -379,7 +383,12 @@ fn a_database_with_a_standby_copy_outlives_its_daemon_its_link_to_the_leader_and
     outlasts_a_lease("without a route to the leader");
     cluster.shell("node-2", &format!("ip route del blackhole {leader}"));
 
-    lab.kill(MANAGER).unwrap();
+    // The locked manager is then the only witness.
+    scene.ok("swarm update --autolock=true");
+    lab.kill_daemon(MANAGER).unwrap();
+    cluster.until("the daemon is gone", || !cluster.listens(MANAGER));
+    cluster.start(MANAGER);
+    lab.kill("node-3").unwrap();
     outlasts_a_lease("without a leader");
     assert_eq!(writers(&scene).len(), 1);
     let count = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c skep-leases";
@@ -406,7 +415,7 @@ fn with_two_nodes_a_promotion_needs_the_statement_that_the_source_is_off() {
         copies
             .into_iter()
             .flatten()
-            .any(|copy| copy["captured"].is_string())
+            .any(|copy| copy["captured"] != "")
     });
 
     cluster.lab.kill("node-2").unwrap();
@@ -422,6 +431,8 @@ fn with_two_nodes_a_promotion_needs_the_statement_that_the_source_is_off() {
         refused.code != 0 && refused.err.contains(command),
         "{refused:?}"
     );
+    let kept = cluster.skep_output(MANAGER, "node rm node-2");
+    assert!(kept.code != 0 && kept.err.contains("is off"), "{kept:?}");
     cluster.skep_ok(MANAGER, command);
     assert_eq!(cluster.running(MANAGER, "db")[0]["node"], MANAGER);
 }

@@ -251,7 +251,7 @@ impl World {
         let mut changes = Vec::from_iter(unfit.map(|node| {
             let mut node = Node::clone(node);
             node.description.level = KNOWN;
-            node.description.door = Some(2377);
+            node.description.listen_port = Some(2377);
             node.spec.availability = Availability::Active;
             Change::PutNode(Arc::new(node))
         }));

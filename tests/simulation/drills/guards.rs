@@ -1,7 +1,9 @@
 //! Guards that look at containers in every state, the second check before the fault, and kills that do not count.
 
+use skep_manager::state::VolumeOperation;
 use skep_manager::testing::drills::recheck;
-use skep_proto::task::Task;
+use skep_proto::assignment::TaskData;
+use skep_proto::task::{LEASE, Task};
 
 use super::*;
 
@@ -132,4 +134,34 @@ fn a_drill_respects_the_labels_of_a_service_that_it_would_displace() {
     );
     label(&mut bench, "drill.minimum", "0");
     assert_eq!(look(&bench, DrillKind::Node, of_node(2)).refusals, [""; 0]);
+}
+
+#[test]
+fn a_cut_that_may_outlast_a_lease_counts_as_a_kill() {
+    let mut bench = world(3, 2);
+    bench.operate(VolumeOperation::SetOnLoss(None));
+    spec(&mut bench, |spec| {
+        spec.lost_after = Some(Duration::from_secs(600));
+        spec.labels.insert("drill.minimum".into(), "5".into());
+    });
+    let refusals = |bench: &Bench, lasts| {
+        let options = DrillOptions {
+            voters: voters(3, &[1, 2, 3]),
+            lasts,
+            ..drill_options(DrillKind::Link, of_node(4))
+        };
+        let now = ClusterTime::from_millis(bench.now);
+        let impact = assess_drill(&bench.state, &bench.seen, now, &options).unwrap();
+        impact.refusals.len()
+    };
+    let before = refusals(&bench, LEASE);
+
+    let task = bench.tasks(|it| it.node == Some(NodeId::new(4)))[0].id;
+    let data = TaskData {
+        is_leased: true,
+        ..TaskData::default()
+    };
+    bench.operate(VolumeOperation::TaskData(task, data));
+    assert_eq!(refusals(&bench, LEASE / 3), before);
+    assert!(refusals(&bench, LEASE) > before);
 }

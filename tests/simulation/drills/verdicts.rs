@@ -201,7 +201,7 @@ impl World {
         };
         let error = error.map(str::to_owned);
         RequestSample {
-            door: 0,
+            endpoint: 0,
             at,
             took,
             error,

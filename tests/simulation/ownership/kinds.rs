@@ -22,7 +22,7 @@ fn placed(nodes: u8, replicas: u32, how: impl FnOnce(&mut ServiceSpec)) -> Bench
     let mut bench = running(nodes, 0, how);
     bench.operate(VolumeOperation::SetOnLoss(None));
     for node in 1..=u128::from(nodes) {
-        bench.edit_node(node, |node| node.description.door = Some(2377));
+        bench.edit_node(node, |node| node.description.listen_port = Some(2377));
     }
     bench.scale(replicas);
     bench.settle();

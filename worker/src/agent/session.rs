@@ -277,7 +277,7 @@ impl<E: TaskRuntime, K: Kernel> Session<E, K> {
         let (sender, receiver) = mpsc::channel(QUEUE);
         let images = self.exec.images();
         let mut description = NodeDescription {
-            door: Some(own.advertise.port()),
+            listen_port: Some(own.advertise.port()),
             data_path: own.data_path,
             generic: self.generic.clone(),
             roots: (self.worn)(),

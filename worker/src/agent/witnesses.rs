@@ -4,6 +4,7 @@
 //! half of all have no leader, the node renews the lease itself. A leader takes the task for stopped only after it has had sessions
 //! with more than half of the nodes for a whole lease, so both never happen at once.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use skep_proto::wire::dispatch_client::DispatchClient;
 use skep_proto::wire::witness_client::WitnessClient;
 use skep_proto::wire::witness_server::Witness;
 use skep_proto::wire::{self, WireId};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 
@@ -33,6 +36,9 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The leader renews a lease each second.
 const OVERDUE: Duration = Duration::from_secs(3);
+
+const LOCKED_REQUEST: &[u8] = b"skep: locked?\n";
+const LOCKED_RESPONSE: &[u8] = b"skep: locked\n";
 
 /// Tells other nodes whether this one has a session with the leader, and passes their requests for leases on.
 #[derive(Clone)]
@@ -65,6 +71,35 @@ impl Witness for WitnessService {
             granted: granted.unwrap_or_default(),
         }))
     }
+}
+
+/// Tells other nodes that this one is locked, and so has no leader. It has no key for TLS. Never returns.
+pub async fn witness_while_locked(listener: TcpListener) {
+    loop {
+        let Ok((mut stream, _)) = listener.accept().await else {
+            tokio::time::sleep(INTERVAL).await;
+            continue;
+        };
+        tokio::spawn(tokio::time::timeout(REQUEST_TIMEOUT, async move {
+            if receives(&mut stream, LOCKED_REQUEST).await? {
+                stream.write_all(LOCKED_RESPONSE).await?;
+            }
+            io::Result::Ok(())
+        }));
+    }
+}
+
+/// A refused connection would prove nothing: a firewall may refuse it for a node that has a leader.
+async fn is_locked(address: SocketAddr) -> io::Result<bool> {
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(LOCKED_REQUEST).await?;
+    receives(&mut stream, LOCKED_RESPONSE).await
+}
+
+async fn receives(stream: &mut TcpStream, expected: &[u8]) -> io::Result<bool> {
+    let mut bytes = vec![0; expected.len()];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes == expected)
 }
 
 fn assigned<E: TaskRuntime, K: Kernel>(
@@ -133,7 +168,13 @@ impl LeasedTasks {
     pub(crate) async fn prolong(&self, dial: &Dial) -> Vec<TaskId> {
         let tasks = Vec::from_iter(self.tasks.iter().map(|task| task.to_bytes()));
         let ask = async |address: SocketAddr| {
-            let mut client = WitnessClient::new(dial(address, None).await.ok()?);
+            let Ok(channel) = dial(address, None).await else {
+                return Some(wire::GetLeaderContactResponse {
+                    lost: is_locked(address).await.ok()?,
+                    granted: Vec::new(),
+                });
+            };
+            let mut client = WitnessClient::new(channel);
             let request = wire::GetLeaderContactRequest {
                 tasks: tasks.clone(),
             };

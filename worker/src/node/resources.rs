@@ -56,7 +56,7 @@ pub fn describe(labels: &BTreeMap<String, String>) -> NodeDescription {
         engine: env!("CARGO_PKG_VERSION").to_owned(),
         labels,
         routes,
-        door: None,
+        listen_port: None,
         data_path: None,
         volumes: Vec::new(),
         generic: BTreeMap::new(),

@@ -81,10 +81,10 @@ fn settings(args: &InitArgs) -> ClusterSpec {
 }
 
 async fn init(client: &Client, args: InitArgs) -> anyhow::Result<ExitCode> {
-    let addresses = Addresses::read(client, &args.door)?;
+    let addresses = Addresses::read(client, &args.addresses)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     // With `--force-new-cluster` the manager keeps its listen address; only an explicit port is checked against it.
-    let place = args.door.advertise_addr.as_ref();
+    let place = args.addresses.advertise_addr.as_ref();
     let is_typed = place.is_some_and(|place| place.port.is_some());
     let listen = (is_typed || !args.force_new_cluster).then_some(listen);
     let message = wire::InitRequest {
@@ -130,7 +130,7 @@ async fn join(client: &Client, args: JoinArgs) -> anyhow::Result<ExitCode> {
     for remote in &args.remotes {
         managers.extend(resolve(remote).await?.into_iter().map(wire::Address::from));
     }
-    let addresses = Addresses::read(client, &args.door)?;
+    let addresses = Addresses::read(client, &args.addresses)?;
     let (advertise, listen) = (addresses.advertise, addresses.listen);
     let message = wire::JoinClusterRequest {
         token: args.token,

@@ -144,7 +144,7 @@ fn a_chain_that_drops_cluster_traffic_is_detected() {
     let found = incoming(vec![drops(None)]);
     assert_eq!(found.state, State::Degraded);
     assert!(found.found.contains("2377/tcp and 4789/udp"), "{found:?}");
-    let fix = found.mend.unwrap();
+    let fix = found.fix.unwrap();
     assert!(
         fix.starts_with("iptables -I INPUT -s RANGE -p tcp --dport 2377"),
         "{fix}"
@@ -173,7 +173,7 @@ fn ufw_and_firewalld_get_their_own_fix_commands() {
         ..Default::default()
     };
     let judge = |rules| incoming::judge(&Ok(rules), 2377, 4789);
-    let fix = |rules| judge(rules).mend.unwrap();
+    let fix = |rules| judge(rules).fix.unwrap();
     let ufw = fix(rules("ip", "filter", "INPUT", true));
     let allow = "ufw allow from RANGE to any port 2377 proto tcp && \
                  ufw allow from RANGE to any port 4789 proto udp (RANGE: ";
@@ -202,7 +202,7 @@ fn a_chain_that_drops_forwarded_traffic_is_detected() {
     );
     assert!(
         found
-            .mend
+            .fix
             .unwrap()
             .starts_with("iptables -I FORWARD -i skep+")
     );
@@ -210,7 +210,7 @@ fn a_chain_that_drops_forwarded_traffic_is_detected() {
     let found = forwarding(vec![chain("gate", "other", Policy::Drop, None)]);
     assert!(
         found
-            .mend
+            .fix
             .unwrap()
             .starts_with("nft insert rule ip other gate")
     );
@@ -246,12 +246,12 @@ fn other_firewalls_are_recognised() {
     for drops in [false, true] {
         let rules = rules("firewalld", "filter_FORWARD", drops);
         let found = firewall::judge(Ok(rules));
-        assert!(found.mend.unwrap().starts_with("firewall-cmd"));
+        assert!(found.fix.unwrap().starts_with("firewall-cmd"));
     }
     let mut docker = rules("filter", "FORWARD", true);
     docker.names.push(("filter".into(), "DOCKER-USER".into()));
     let found = firewall::judge(Ok(docker));
-    assert!(found.found.contains("(Docker)") && found.mend.unwrap().ends_with(" check --fix"));
+    assert!(found.found.contains("(Docker)") && found.fix.unwrap().ends_with(" check --fix"));
     let found = firewall::judge(Err(io::Error::from_raw_os_error(libc::EPERM)));
     assert_eq!(found.state, State::Degraded);
 }
@@ -281,12 +281,12 @@ fn an_ipv6_chain_is_judged_apart_from_the_ipv4_ones() {
     assert_eq!(ipv6::judge(NoIpv6, &rules, || false), None);
     let found = ipv6::judge(DualStack, &rules, || true).unwrap();
     assert_eq!(found.state, State::Degraded);
-    assert!(found.mend.unwrap().starts_with("ip6tables -I FORWARD"));
+    assert!(found.fix.unwrap().starts_with("ip6tables -I FORWARD"));
 
     let ufw = vec![add_chain("ufw6-user-input", None)];
     let rules = with_rules(vec![drops, ufw], || firewall::read_ipv6(&[]));
     let found = ipv6::judge(DualStack, &rules, || true).unwrap();
-    assert!(found.mend.unwrap().ends_with(" check --fix"));
+    assert!(found.fix.unwrap().ends_with(" check --fix"));
 
     let ipv4 = chain("FORWARD", "filter", Policy::Drop, None);
     let rules = with_rules(vec![ipv4], || firewall::read_ipv6(&[]));

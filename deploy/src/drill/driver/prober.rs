@@ -180,7 +180,7 @@ impl Prober {
         let now = self.clock.now();
         let pending = end.oldest_pending_ms();
         let sample = RequestSample {
-            door: self.number,
+            endpoint: self.number,
             at: now.saturating_sub(end.took_ms),
             took: end.took_ms,
             error: end.error,

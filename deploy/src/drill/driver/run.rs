@@ -276,7 +276,7 @@ impl Watcher<'_> {
         match progress {
             Progress::Ended(sample, settled) => {
                 self.requests.take(&sample);
-                self.requests.settle(sample.door, settled);
+                self.requests.settle(sample.endpoint, settled);
             }
             Progress::Stopped(target) => self.requests.stop(target),
         }

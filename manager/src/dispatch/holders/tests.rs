@@ -24,7 +24,7 @@ fn node(number: u8, state: NodeState) -> Change {
         },
         description: NodeDescription {
             hostname: format!("node-{number}"),
-            door: Some(2377),
+            listen_port: Some(2377),
             ..NodeDescription::default()
         },
         address: IpAddr::from([192, 168, 0, number]),
@@ -60,7 +60,7 @@ fn check(third: NodeState, images: Option<BTreeSet<Digest>>, expected: Option<Ho
     let expected: Vec<Holder> = expected
         .map(|state| Holder {
             name: "node-3".into(),
-            door: Some("192.168.0.3:2377".parse().unwrap()),
+            address: Some("192.168.0.3:2377".parse().unwrap()),
             state,
         })
         .into_iter()

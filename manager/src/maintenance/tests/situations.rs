@@ -1,8 +1,9 @@
 //! One table of situations, against every way to take a node out.
 
+use skep_proto::assignment::TaskData;
 use skep_proto::drill::{DrillKind, Fill};
 use skep_proto::image::{Digest, Image};
-use skep_proto::node::MEMORY_LIMIT_LABEL;
+use skep_proto::node::{MEMORY_LIMIT_LABEL, NodeState};
 use skep_proto::spec::{RestartCondition, UpdateOrder};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
@@ -10,7 +11,7 @@ use super::*;
 use crate::drills::{self, DrillOptions, Target, Variant};
 use crate::plan::stop::Conditions;
 use crate::plan::{Liveness, volume_move};
-use crate::state::Change;
+use crate::state::{Change, VolumeOperation};
 use crate::volumes::moves;
 
 /// `node reboot` and `node maintain`, `swarm upgrade`, `node drain`, `node uninstall`, and a drill or a shutdown.
@@ -26,11 +27,12 @@ type Situation = fn(&mut World);
 
 /// The kind of cost, its effect in each of [`STOPS`], and whether a drill runs.
 #[rustfmt::skip]
-const TABLE: [(Situation, Kind, &str); 19] = [
+const TABLE: [(Situation, Kind, &str); 20] = [
     (three_managers,     Kind::Quorum,   "-      -    -      -      -      runs"),
     (one_manager_down,   Kind::Quorum,   "wait   wait -      forbid wait   refused"),
     (only_manager,       Kind::Quorum,   "warn   warn -      forbid warn   refused"),
     (fenced_elsewhere,   Kind::Fencing,  "warn   warn -      -      warn   refused"),
+    (last_witness,       Kind::Fencing,  "wait   wait -      -      wait   refused"),
     (another_turn,       Kind::Turn,     "wait   wait warn   wait   wait   refused"),
     (two_replicas,       Kind::Service,  "-      -    -      -      -      runs"),
     (one_replica,        Kind::Service,  "move   -    -      -      refuse refused"),
@@ -69,6 +71,25 @@ fn fenced_elsewhere(world: &mut World) {
             .constraints
             .push("node.hostname==node-2".parse().unwrap());
     });
+}
+
+fn last_witness(world: &mut World) {
+    promote(world, 1);
+    for node in 1..=3 {
+        world.edit_node(node, |node| node.description.listen_port = Some(2377));
+    }
+    create(world, |spec| {
+        spec.task
+            .constraints
+            .push("node.hostname==node-2".parse().unwrap());
+    });
+    let data = TaskData {
+        is_leased: true,
+        ..TaskData::default()
+    };
+    let task = world.state.tasks().next().unwrap().id;
+    world.change(VolumeOperation::TaskData(task, data).into());
+    world.turn(3, NodeState::Down);
 }
 
 fn another_turn(world: &mut World) {

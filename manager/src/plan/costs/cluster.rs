@@ -118,6 +118,7 @@ impl Review<'_> {
                 text,
             );
             self.leases(None);
+            self.witnesses();
         } else if self.stop == Stop::DaemonRestart {
             self.leases(Some(self.node.id));
         }
@@ -169,6 +170,30 @@ impl Review<'_> {
                 listed(&names)
             );
             self.add(Kind::Fencing, Effect::Warn, text);
+        }
+    }
+
+    /// Names the tasks of other nodes whose leases too few nodes would be left to prolong without a leader.
+    fn witnesses(&mut self) {
+        let state = self.state;
+        let all = fence::witnesses(state).count();
+        let left = fence::witnesses(state)
+            .filter(|node| node.id != self.node.id && !state.is_down(node.id))
+            .count();
+        let leased = state.tasks().filter(|task| {
+            task.node
+                .is_some_and(|node| node != self.node.id && !state.is_down(node))
+                && volumes::is_live(task)
+                && fence::is_leased(state, task)
+        });
+        let names = Vec::from_iter(leased.map(|task| self.task_name(task)));
+        if left.saturating_mul(2) < all && !names.is_empty() {
+            let text = format!(
+                "without {}, only {left} of {all} nodes would be up, so these tasks would lose their leases: {}",
+                self.host,
+                listed(&names)
+            );
+            self.add(Kind::Fencing, Effect::Wait, text);
         }
     }
 

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use skep_proto::assignment::TaskData;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
-use skep_proto::node::{Availability, NodeState};
+use skep_proto::node::{Availability, Node, NodeState};
+use skep_proto::time::WallTime;
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Task, TaskState, TaskStatus};
@@ -114,7 +115,7 @@ fn promote(world: &mut World) {
 fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired() {
     let mut world = world_with(|_| {});
     for node in 1..=3 {
-        world.edit_node(node, |node| node.description.door = Some(2377));
+        world.edit_node(node, |node| node.description.listen_port = Some(2377));
     }
     let task = world.state.tasks().next().unwrap().id;
     assert!(
@@ -147,6 +148,7 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
     assert!(fence::grants(&world.state, NodeId::new(3), task));
 
     let copy = standby::promotable(&world.state, "rows").unwrap();
+    assert!(fence::awaits_lease(&world.state, copy));
     world.apply(standby::promotion(&world.state, copy, world.facts.now));
     assert!(!fence::grants(&world.state, NodeId::new(3), task));
     install(&mut world, true);
@@ -166,6 +168,36 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
         list_volume(&mut world, 2);
         world.run(5);
         assert_eq!(running_on(&world), running);
+    }
+}
+
+#[test]
+fn a_node_that_the_lost_one_may_not_know_is_no_witness() {
+    for (joined_ms_before, has_expired) in [(4_000, false), (9_000, true)] {
+        let mut world = world_with(|_| {});
+        let created = WallTime::from_unix_millis(world.facts.wall.unix_millis() - joined_ms_before);
+        let mut late = Node::clone(world.state.node(NodeId::new(3)).unwrap());
+        world.change(Change::DeleteNode { node: late.id, version: late.version });
+        (late.id, late.version, late.created) = (NodeId::new(4), 0, created);
+        world.change(Change::PutNode(Arc::new(late)));
+        for node in [1, 2, 4] {
+            world.edit_node(node, |node| node.description.listen_port = Some(2377));
+        }
+        let task = world.state.tasks().next().unwrap().id;
+        let data = TaskData {
+            is_leased: true,
+            ..TaskData::default()
+        };
+        world.change(VolumeOperation::TaskData(task, data).into());
+
+        world.turn(1, NodeState::Down);
+        for node in [2, 4] {
+            let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
+            (seen.session, seen.is_steady) = (SessionState::Open, true);
+        }
+        world.run(30);
+        let copy = world.state.standbys().next().unwrap();
+        assert_eq!(!fence::awaits_lease(&world.state, copy), has_expired);
     }
 }
 

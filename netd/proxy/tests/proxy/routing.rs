@@ -49,6 +49,7 @@ async fn the_host_and_the_longest_prefix_choose_the_route() {
         ("http://a.test/admin,allow=192.0.2.0/24", "admin"),
         ("http://a.test/later,unknown=1", "later"),
         ("http://*.test", "wildcard"),
+        ("http://*.test/staff,allow=192.0.2.0/24", "staff"),
         ("https://s.test", "secure"),
     ] {
         it.route(route, &[echo(name).await]).await;
@@ -67,6 +68,12 @@ async fn the_host_and_the_longest_prefix_choose_the_route() {
         ("a.test//admin", " 400 "),
         ("a.test/%61dmin", " 400 "),
         ("a.test/admin;x", " 400 "),
+        ("a.test/ADMIN/x", " 400 "),
+        ("a.test/%41dmin", " 400 "),
+        ("a.test/Admins", "root: get /admins "),
+        ("a.test/API", "root: get /api "),
+        ("b.test/Staff", " 400 "),
+        ("a.test/Staff", "root: get /staff "),
         ("a.test/x/%2e./admin", " 400 "),
         ("s.test/x?y", "location: https://s.test/x?y\r"),
         ("s.test:8080/", "location: https://s.test:8443/\r"),

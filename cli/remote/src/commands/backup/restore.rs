@@ -372,7 +372,7 @@ pub(in crate::commands) async fn cluster(
         describe(entry, now_ms.saturating_sub(entry.time_ms))
     ))?;
     show_warnings(&response.warnings);
-    let code = swarm::backup::restore_bytes(client, &args.door, response).await?;
+    let code = swarm::backup::restore_bytes(client, &args.addresses, response).await?;
     let adopted = adopt(client, message.repository.unwrap_or_default()).await;
     adopted.context(
         "the cluster is restored, but has its former settings for backups; see: skep backup config",

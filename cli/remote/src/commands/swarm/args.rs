@@ -103,7 +103,7 @@ pub(crate) struct RestoreArgs {
     pub backup: Option<String>,
     /// Advertise and listen addresses.
     #[command(flatten)]
-    pub door: AddressArgs,
+    pub addresses: AddressArgs,
 }
 
 /// Arguments of `skep swarm init`.
@@ -123,7 +123,7 @@ pub(crate) struct InitArgs {
     pub force_new_cluster: bool,
     /// Advertise and listen addresses.
     #[command(flatten)]
-    pub door: AddressArgs,
+    pub addresses: AddressArgs,
     /// UDP port of the overlay networks.
     #[arg(long, value_name = "PORT", default_value_t = 4789)]
     pub data_path_port: u16,
@@ -170,7 +170,7 @@ pub(crate) struct JoinArgs {
     pub remotes: Vec<String>,
     /// Advertise and listen addresses.
     #[command(flatten)]
-    pub door: AddressArgs,
+    pub addresses: AddressArgs,
     /// Availability of this node.
     #[arg(long, value_enum, default_value = "active")]
     pub availability: AvailabilityArg,

@@ -125,7 +125,7 @@ impl Drop for PartialFile {
 
 /// Verifies a backup and sends it to the daemon.
 pub(crate) async fn restore(client: &Client, args: &RestoreArgs) -> anyhow::Result<ExitCode> {
-    let addresses = Addresses::read(client, &args.door)?;
+    let addresses = Addresses::read(client, &args.addresses)?;
     let path = args.file.as_ref().context("name the file of the backup")?;
     let backup = read(path)?;
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;

@@ -27,12 +27,7 @@ pub(super) async fn run(
     force: bool,
     detach: bool,
 ) -> anyhow::Result<ExitCode> {
-    let message = wire::PromoteStandbyRequest {
-        name: name.clone(),
-        force,
-        ..Default::default()
-    };
-    let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
+    let response = promote(client, &name, force).await?;
     let node = &response.node;
     if let Some(captured) = response.captured_ms {
         let gap = duration_text(Duration::from_secs(response.gap_ms.div_ceil(1000)));
@@ -48,7 +43,7 @@ pub(super) async fn run(
     }
 
     if response.has_writer && !force {
-        output::notice("Waiting until no task can write to the old copy.");
+        output::notice("The leader installs it once the old task has stopped, also if you end this command.");
     }
 
     let copy = installed(client, &name, &response).await?;
@@ -62,6 +57,34 @@ pub(super) async fn run(
     }
     output::line(&name)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Has the leader begin the promotion, which it does once the lease of the old task has expired.
+async fn promote(client: &Client, name: &str, force: bool) -> anyhow::Result<wire::PromoteStandbyResponse> {
+    let message = wire::PromoteStandbyRequest {
+        name: name.to_owned(),
+        force,
+        ..Default::default()
+    };
+    let mut waits_since = None;
+    loop {
+        let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
+        if !response.is_deferred {
+            return Ok(response);
+        }
+
+        let source = &response.source;
+        let since = waits_since.get_or_insert_with(|| {
+            output::notice(&format!("Waiting until the task on {source} has certainly stopped."));
+            Instant::now()
+        });
+        ensure!(
+            since.elapsed() < TIMEOUT,
+            "nothing was changed: the task on {source} still reaches other nodes, or too few nodes are up to rule that out; \
+             switch that machine off, and run: skep volume promote --force {name}"
+        );
+        sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// Fails unless the tasks of all services stay up for their monitor time.
