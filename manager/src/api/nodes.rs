@@ -10,8 +10,8 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::Control;
-use crate::plan::{fence, standby};
 use crate::plan::level;
+use crate::plan::{fence, standby};
 use crate::raft::Voting;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Change, State};

@@ -149,6 +149,7 @@ fn promotion_response(
         volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
         captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
         gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        is_deferred: false,
         has_writer: copy.is_some_and(|copy| fence::writers(state, copy).next().is_some()),
     }
 }

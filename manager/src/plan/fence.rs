@@ -124,7 +124,8 @@ pub fn awaits_lease(state: &State, standby: &Standby) -> bool {
             && node.spec.availability != Availability::Drain
             && node.description.disk_fault.is_empty()
     });
-    is_silent && writers(state, standby).any(|task| is_leased(state, task) && !is_fenced(state, task))
+    is_silent
+        && writers(state, standby).any(|task| is_leased(state, task) && !is_fenced(state, task))
 }
 
 /// Returns a writer of a lost source that nothing will stop, unless a user has given that node up.
@@ -158,7 +159,8 @@ pub fn declare_off(
     let is_drained = source.is_some_and(|node| node.spec.availability == Availability::Drain);
     let ended = writers(state, standby).filter(|task| {
         // A drain asks for no statement about the machine, so a lease that will end is waited for.
-        let is_off = is_forced || is_drained && !(is_leased(state, task) && has_enough_nodes(state));
+        let is_off =
+            is_forced || is_drained && !(is_leased(state, task) && has_enough_nodes(state));
         is_off && state.is_away(standby.source) && !is_fenced(state, task)
     });
     ended
@@ -194,7 +196,8 @@ pub fn unfenced_share(state: &State, node: NodeId) -> Option<&str> {
 fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
     // The silent node does not know those that have joined since it went down, and may not know those from just before.
     let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let down_at = (draft.wall.unix_millis()).saturating_sub(millis(draft.now.since(silent.status.since)));
+    let down_at =
+        (draft.wall.unix_millis()).saturating_sub(millis(draft.now.since(silent.status.since)));
     let silence = match draft.unresponsive.get(&silent.id) {
         Some(Unresponsive::Stopped) => RESTART_GRACE,
         _ => node_loss::period(&draft.state),

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use skep_proto::assignment::TaskData;
 use skep_proto::ids::{NodeId, RequestId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::time::WallTime;
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Task, TaskState, TaskStatus};
+use skep_proto::time::WallTime;
 
 use super::*;
 use crate::decision::{CallError, ErrorKind, MoveStep};
@@ -177,7 +177,10 @@ fn a_node_that_the_lost_one_may_not_know_is_no_witness() {
         let mut world = world_with(|_| {});
         let created = WallTime::from_unix_millis(world.facts.wall.unix_millis() - joined_ms_before);
         let mut late = Node::clone(world.state.node(NodeId::new(3)).unwrap());
-        world.change(Change::DeleteNode { node: late.id, version: late.version });
+        world.change(Change::DeleteNode {
+            node: late.id,
+            version: late.version,
+        });
         (late.id, late.version, late.created) = (NodeId::new(4), 0, created);
         world.change(Change::PutNode(Arc::new(late)));
         for node in [1, 2, 4] {

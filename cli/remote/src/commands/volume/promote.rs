@@ -43,7 +43,9 @@ pub(super) async fn run(
     }
 
     if response.has_writer && !force {
-        output::notice("The leader installs it once the old task has stopped, also if you end this command.");
+        output::notice(
+            "The leader installs it once the old task has stopped, also if you end this command.",
+        );
     }
 
     let copy = installed(client, &name, &response).await?;
@@ -60,7 +62,11 @@ pub(super) async fn run(
 }
 
 /// Has the leader begin the promotion, which it does once the lease of the old task has expired.
-async fn promote(client: &Client, name: &str, force: bool) -> anyhow::Result<wire::PromoteStandbyResponse> {
+async fn promote(
+    client: &Client,
+    name: &str,
+    force: bool,
+) -> anyhow::Result<wire::PromoteStandbyResponse> {
     let message = wire::PromoteStandbyRequest {
         name: name.to_owned(),
         force,
@@ -75,7 +81,9 @@ async fn promote(client: &Client, name: &str, force: bool) -> anyhow::Result<wir
 
         let source = &response.source;
         let since = waits_since.get_or_insert_with(|| {
-            output::notice(&format!("Waiting until the task on {source} has certainly stopped."));
+            output::notice(&format!(
+                "Waiting until the task on {source} has certainly stopped."
+            ));
             Instant::now()
         });
         ensure!(
