@@ -1,5 +1,7 @@
 //! Starts and feeds the [standby process](skep_netd::standby), and connects it to the supervisors.
 
+pub(crate) mod lease_keeper;
+
 use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -46,7 +48,7 @@ pub fn keep_standby(
 }
 
 /// Starts this program as a process that outlives the daemon, and returns its input.
-pub(crate) fn spawn_beside_daemon(subcommand: &str, paths: &[&Path]) -> io::Result<ChildStdin> {
+fn spawn_beside_daemon(subcommand: &str, paths: &[&Path]) -> io::Result<ChildStdin> {
     let mut child = Command::new("/proc/self/exe")
         .arg0("skep")
         .arg(subcommand)

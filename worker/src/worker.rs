@@ -319,7 +319,7 @@ impl Worker {
 
     /// Keeps a process ready that renews leases while this daemon does not. Never returns.
     pub fn keep_leases(&self, identity: Identity, exec_root: PathBuf) -> BoxFuture<'static, ()> {
-        Box::pin(crate::lease_keeper::keep_running(
+        Box::pin(crate::standby::lease_keeper::keep_running(
             self.agent.assignment(),
             identity,
             exec_root,

@@ -10,8 +10,7 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::Control;
-use crate::plan::level;
-use crate::plan::{fence, standby};
+use crate::plan::{fence, level, standby};
 use crate::raft::Voting;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Change, State};

@@ -138,11 +138,15 @@ fn a_drill_respects_the_labels_of_a_service_that_it_would_displace() {
 
 #[test]
 fn a_cut_that_may_outlast_a_lease_counts_as_a_kill() {
-    let mut bench = world(3, 2);
+    let mut task = builders::task_spec();
+    task.restart.max_attempts = Some(0);
+    let mut bench = Bench::new((1..=3).map(manager).chain([builders::up_node(4)]).collect());
+    bench.create(4, task);
+    bench.settle();
+    bench.run();
     bench.operate(VolumeOperation::SetOnLoss(None));
     spec(&mut bench, |spec| {
         spec.lost_after = Some(Duration::from_secs(600));
-        spec.labels.insert("drill.minimum".into(), "5".into());
     });
     let refusals = |bench: &Bench, lasts| {
         let options = DrillOptions {
@@ -152,9 +156,9 @@ fn a_cut_that_may_outlast_a_lease_counts_as_a_kill() {
         };
         let now = ClusterTime::from_millis(bench.now);
         let impact = assess_drill(&bench.state, &bench.seen, now, &options).unwrap();
-        impact.refusals.len()
+        impact.refusals.concat()
     };
-    let before = refusals(&bench, LEASE);
+    assert_eq!(refusals(&bench, LEASE), "");
 
     let task = bench.tasks(|it| it.node == Some(NodeId::new(4)))[0].id;
     let data = TaskData {
@@ -162,6 +166,6 @@ fn a_cut_that_may_outlast_a_lease_counts_as_a_kill() {
         ..TaskData::default()
     };
     bench.operate(VolumeOperation::TaskData(task, data));
-    assert_eq!(refusals(&bench, LEASE / 3), before);
-    assert!(refusals(&bench, LEASE) > before);
+    assert_eq!(refusals(&bench, LEASE / 3), "");
+    assert!(refusals(&bench, LEASE).contains("no restart attempts left"));
 }

@@ -128,11 +128,17 @@ impl Case<'_> {
     }
 
     /// Returns the time before which the copy is said to have all writes. `before` runs once it can be promoted.
-    fn start_promotion(&self, before: impl FnOnce()) -> u64 {
+    fn start_promotion(&self, phase: Phase, before: impl FnOnce()) -> u64 {
         self.scene.status_says("standby-available");
         let captured_ms = self.scene.captured_ms(self.standby).unwrap();
         before();
-        self.start("volume promote rows");
+        // The source is off, and each wait for its lease would take 20 s.
+        let flag = if phase == Phase::Refresh {
+            ""
+        } else {
+            "--force"
+        };
+        self.start(&format!("volume promote {flag} rows"));
         self.prints("has all writes before");
         captured_ms
     }
@@ -168,7 +174,7 @@ impl Case<'_> {
             }
             Phase::Promotion => {
                 self.kill(self.source);
-                return Some(self.start_promotion(|| self.drop_packets(&MANAGERS, "")));
+                return Some(self.start_promotion(phase, || self.drop_packets(&MANAGERS, "")));
             }
         }
         None
@@ -239,7 +245,7 @@ impl Case<'_> {
             assert_eq!(output.contains("exit code 0"), succeeds, "{output}");
         }
         if outcome == Outcome::Promoted && phase != Phase::Promotion {
-            captured_ms = Some(self.start_promotion(|| {}));
+            captured_ms = Some(self.start_promotion(phase, || {}));
             self.prints("exit code 0");
         }
         self.check(outcome, captured_ms, first_row, &leader);

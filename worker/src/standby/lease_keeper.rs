@@ -22,10 +22,10 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
+use super::spawn_beside_daemon;
 use crate::agent::witnesses::{INTERVAL, LeasedTasks};
 use crate::cluster::dial;
 use crate::node::clock::since_boot;
-use crate::standby::spawn_beside_daemon;
 
 /// The first argument of the process. The other is the exec root.
 pub const LEASE_KEEPER_SUBCOMMAND: &str = "node-leases";
