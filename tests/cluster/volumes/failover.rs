@@ -119,6 +119,12 @@ fn fenced_tasks_never_write_at_the_same_time() {
     cluster.lab.kill_daemon(&leader).unwrap();
     cluster.until("the daemon is gone", || !cluster.listens(&leader));
     cluster.start(&leader);
+    // A new task shows that the node has a session again. On a slow machine, both outages together would outlast a lease.
+    let create =
+        format!("service create -d --name new --constraint node.hostname=={node} skep/hello");
+    cluster.until("there is a leader", || cluster.ready() == 5);
+    cluster.skep_ok("node-1", &create);
+    only(&cluster, "node-1", "new");
     cluster.lab.stop_daemon(&node).unwrap();
     cluster.start(&node);
     cluster.until("the first lease is over", || {
