@@ -8,7 +8,7 @@ use ipnet::Ipv4Net;
 
 use crate::expand::TemplateInputs;
 use crate::file::FileId;
-use crate::ids::{NetworkId, ServiceId, TaskId};
+use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::image::{Digest, RegistryAuth};
 use crate::network::NetworkHealth;
 use crate::spec::{Protocol, TaskSpec};
@@ -83,14 +83,23 @@ pub struct SlotData {
     pub keeps_anonymous: bool,
     /// The names of the slot's anonymous volumes on this node, by their targets.
     pub volumes: BTreeMap<String, String>,
-    /// It is the only writer of a share, or writes to a volume with a standby copy, and so runs under a lease.
-    pub needs_lease: bool,
-    /// The other nodes. They prolong that lease while at least half of all nodes have no leader.
-    pub witnesses: Vec<SocketAddr>,
+    /// Set if it is the only writer of a share, or writes to a volume with a standby copy.
+    pub lease: Option<TaskLease>,
     /// It is the only writer of data that its slot has written.
     pub is_only_writer: bool,
     /// Its stack brings it to directories that its slot has not had before. None may belong to an only writer of another stack.
     pub is_new_writer: bool,
+}
+
+/// The lease of a task whose spec is not fenced.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TaskLease {
+    /// The other nodes that can prolong it.
+    pub witnesses: Vec<SocketAddr>,
+    /// They do so while at least half of this many nodes have no leader. The task's own node counts as one.
+    pub voters: u32,
+    /// The value for [`TaskData::lease`].
+    pub report: Vec<NodeId>,
 }
 
 /// What a task has done to its mounts.
@@ -98,8 +107,8 @@ pub struct SlotData {
 pub struct TaskData {
     /// Its writable mounts on the node.
     pub mounts: Vec<MountData>,
-    /// Its container is killed unless its lease is renewed.
-    pub is_leased: bool,
+    /// Set once its container is killed unless its lease is renewed: the nodes that can prolong that lease. Empty if it may end.
+    pub lease: Option<Vec<NodeId>>,
 }
 
 /// One writable mount of a task.
@@ -132,10 +141,9 @@ impl AssignedTask {
         format!("{}.{}.{}", self.service_name, self.slot, self.id)
     }
 
-    /// Returns the nodes that can prolong its lease, if it needs one although its spec is not fenced.
-    pub fn witnesses(&self) -> Option<&[SocketAddr]> {
-        let data = self.data.as_ref().filter(|data| data.needs_lease)?;
-        Some(&data.witnesses)
+    /// Returns the lease that it needs although its spec is not fenced.
+    pub fn lease(&self) -> Option<&TaskLease> {
+        self.data.as_ref()?.lease.as_ref()
     }
 }
 

@@ -42,8 +42,6 @@ pub struct TaskCondition {
     pub listened_at: Option<ClusterTime>,
     /// Connections have waited to be served since its first seconds.
     pub is_stuck: bool,
-    /// As the only writer of a share, it runs under a lease.
-    pub is_leased: bool,
     /// It reads data that is now written on another node, and gives way to a task there.
     pub is_stray: bool,
 }

@@ -3,6 +3,7 @@
 pub(crate) mod list;
 
 use std::collections::BTreeSet;
+use std::time::Instant;
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
@@ -191,13 +192,28 @@ impl Control {
         require(&state, Feature::Standby)?;
 
         let now = self.store.now();
-        let declare_off = |copy| fence::declare_off(&state, copy, message.force, wall_time());
+        let declare_off = |copy| match message.force {
+            true => fence::declare_off(&state, copy, wall_time()),
+            false => Vec::new(),
+        };
+        // A user may be wrong about the machine.
+        let is_contradicted = |copy| {
+            let is_asking = |task| self.live.is_asking_for_lease(task, Instant::now());
+            message.force && fence::writers(&state, copy).any(|task| is_asking(task.id))
+        };
         let response = |node, copy| promotion_response(&state, name, (node, copy), now);
+        let deferred = |copy: &Standby| wire::PromoteStandbyResponse {
+            is_deferred: true,
+            ..promotion_response(&state, name, (copy.node, Some(copy)), now)
+        };
         // A repeated command waits for the same promotion.
         let promoting = state
             .standbys()
             .find(|copy| copy.phase == StandbyPhase::Promoting && copy.has(name));
         if let Some(copy) = promoting {
+            if is_contradicted(copy) {
+                return Ok(deferred(copy));
+            }
             let changes = declare_off(copy);
             if !changes.is_empty() {
                 self.commit(id, Answer::Node(copy.node), changes).await?;
@@ -218,11 +234,8 @@ impl Control {
                 standby::command(&state, copy, name)
             )));
         }
-        if !message.force && fence::awaits_lease(&state, copy) {
-            return Ok(wire::PromoteStandbyResponse {
-                is_deferred: true,
-                ..response(copy.node, Some(copy))
-            });
+        if is_contradicted(copy) || !message.force && fence::awaits_lease(&state, copy) {
+            return Ok(deferred(copy));
         }
         let mut changes = standby::promotion(&state, copy, now).changes;
         changes.extend(declare_off(copy));

@@ -159,10 +159,6 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
     };
     let here = anonymous.filter(|volume| is_here(&volume.name));
 
-    let needs_lease = fence::needs_lease(state, task);
-    let others = fence::witnesses(state)
-        .take_while(|_| needs_lease)
-        .filter(|node| Some(node.id) != task.node);
     // The managers refuse a second writer by the name of a directory. Only the node can follow a symbolic link.
     let has_directories = spec.container.written_directories().next().is_some();
     let is_bound_here = |volume: &SlotVolume| {
@@ -196,8 +192,7 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
         volumes: here
             .filter_map(|volume| Some((volume.anonymous?, volume.name)))
             .collect(),
-        needs_lease,
-        witnesses: others.filter_map(|node| node.listen_addr()).collect(),
+        lease: fence::lease(state, task),
     }
 }
 

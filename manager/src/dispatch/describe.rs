@@ -145,7 +145,8 @@ pub(super) async fn keep_task_data(
         let sizes = data.mounts.iter().map(|mount| {
             mount.source.len() + mount.target.as_ref().map_or(0, String::len) + DATA_OVERHEAD
         });
-        let size = sizes.sum::<usize>() + DATA_OVERHEAD;
+        let lease = data.lease.as_deref().map_or(0, size_of_val) * 2;
+        let size = sizes.sum::<usize>() + lease + DATA_OVERHEAD;
         let task = state.task(id).filter(|task| task.node == Some(node));
         if size > MAX_DATA_BYTES || !task.is_some_and(|task| state.is_news(task, &data)) {
             continue;

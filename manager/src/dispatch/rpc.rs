@@ -179,6 +179,8 @@ impl wire::dispatch_server::Dispatch for Dispatch {
         let state = state.map_err(|error| Status::unavailable(error.to_string()))?;
         let asked = request.get_ref().tasks.iter();
         let mut granted = Vec::from_iter(asked.filter_map(|id| wire::id(id, "tasks").ok()));
+        granted.retain(|task| state.task(*task).is_some());
+        self.live.note_lease_requests(&granted, Instant::now());
         granted.retain(|task| fence::grants(&state, node, *task));
         // The leader must know of every lease.
         self.term()?;

@@ -28,6 +28,9 @@ use crate::routes::calls::Proxies;
 use crate::state::State;
 use crate::volumes::moves::calls::Transfers;
 
+/// The longest time between two requests of a node that asks for a lease through other nodes.
+const LEASE_REQUEST_GAP: Duration = Duration::from_millis(4500);
+
 /// How long a node with a disk fault stays up. It can neither stop a task nor report one that has exited, so only
 /// failover repairs its services.
 pub(crate) const DISK_FAULT_GRACE: Duration = Duration::from_secs(30);
@@ -74,6 +77,8 @@ struct Inner {
     reached: BTreeMap<NodeId, Reach>,
     /// Until when the last lease of each task may last.
     leases: BTreeMap<TaskId, Instant>,
+    /// Until when each task counts as asking for a lease.
+    lease_requests: BTreeMap<TaskId, Instant>,
 }
 
 /// How long no peer may get a beacon from a silent node before its tasks lose their grace. The standby process needs 1 s
@@ -610,6 +615,18 @@ impl LiveState {
         let end = now + full + plan::fence::WAIT;
         inner.leases.retain(|_, end| *end > now);
         inner.leases.extend(tasks.iter().map(|task| (*task, end)));
+    }
+
+    /// Records that tasks have asked for leases, which shows that their machines are on.
+    pub(crate) fn note_lease_requests(&self, tasks: &[TaskId], now: Instant) {
+        let requests = &mut self.inner().lease_requests;
+        requests.retain(|_, end| *end > now);
+        requests.extend(tasks.iter().map(|task| (*task, now + LEASE_REQUEST_GAP)));
+    }
+
+    pub(crate) fn is_asking_for_lease(&self, task: TaskId, now: Instant) -> bool {
+        let requests = &self.inner().lease_requests;
+        requests.get(&task).is_some_and(|end| *end > now)
     }
 
     /// Records whether a heartbeat reports a disk fault.

@@ -12,14 +12,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use skep_proto::assignment::TaskLease;
 use skep_proto::ids::{NodeId, TaskId};
-use skep_proto::level::Feature;
-use skep_proto::node::{Availability, Node};
+use skep_proto::node::Availability;
 use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
 use super::draft::Draft;
-use super::liveness::{RESTART_GRACE, Unresponsive};
 use super::{SessionState, data, node_loss, orchestrate};
 use crate::state::{Change, Standby, StandbyPhase, State, slot_volumes};
 
@@ -30,9 +29,6 @@ pub const WAIT: Duration = LEASE.saturating_add(Duration::from_secs(2));
 const MIN_NODES: usize = 3;
 /// How often the leader looks whether it has enough witnesses.
 const WITNESS_CHECK: Duration = Duration::from_secs(1);
-
-/// How long a node may take to learn of a new witness.
-const DELIVERY: Duration = Duration::from_secs(2);
 
 const WAITING: &str = "its node is unreachable; waiting for its lease to expire";
 const EXPIRED: &str = "its node was unreachable until its lease expired";
@@ -63,31 +59,55 @@ fn is_spec_fenced(state: &State, task: &Task) -> bool {
 
 /// Whether a task runs under a lease although its spec is not fenced.
 pub(crate) fn is_leased(state: &State, task: &Task) -> bool {
-    state.task_condition(task.id, &task.status).is_leased
+    state.lease_nodes(task.id).is_some()
 }
 
-/// Returns the nodes that can prolong the lease of a task whose spec is not fenced.
-pub(crate) fn witnesses(state: &State) -> impl Iterator<Item = &Arc<Node>> {
-    state.nodes().filter(|node| {
-        Feature::SlotData.is_at(node.description.level) && node.listen_addr().is_some()
-    })
+/// Whether enough of the nodes that could prolong the lease of a task are left to show that it has expired.
+fn can_expire(state: &State, task: &Task) -> bool {
+    has_majority(state, task, |node| state.node(node).is_some())
 }
 
-/// With fewer nodes, a lease never expires: its own node is half of all.
-fn has_enough_nodes(state: &State) -> bool {
-    witnesses(state).nth(MIN_NODES.saturating_sub(1)).is_some()
+/// Whether more than half of the nodes that could prolong the lease of a task are other nodes that match.
+fn has_majority(state: &State, task: &Task, matches: impl Fn(NodeId) -> bool) -> bool {
+    let nodes = state.lease_nodes(task.id).unwrap_or_default();
+    let matching = (nodes.iter()).filter(|node| Some(**node) != task.node && matches(**node));
+    matching.count() > nodes.len() / 2
 }
 
-/// Whether a task is to get a lease although its spec is not fenced.
+/// Whether a task is to have a lease although its spec is not fenced.
 pub fn needs_lease(state: &State, task: &Task) -> bool {
+    let is_leased = is_leased(state, task);
     let has_standby = || {
-        let mut standbys = state.standbys();
-        standbys
-            .any(|standby| standby.phase == StandbyPhase::Active && writes(state, task, standby))
+        state.standbys().any(|standby| {
+            (is_leased || standby.phase == StandbyPhase::Active) && writes(state, task, standby)
+        })
     };
+    // With fewer nodes, a lease never expires: its own node is half of all.
+    let has_enough_nodes = || state.witnesses().nth(MIN_NODES.saturating_sub(1)).is_some();
     !is_spec_fenced(state, task)
-        && (is_leased(state, task)
-            || (fails_over_with_share(state, task) || has_standby()) && has_enough_nodes(state))
+        && (is_leased && task.desired > TaskState::Running
+            || (fails_over_with_share(state, task) || has_standby()) && has_enough_nodes())
+}
+
+/// Returns the lease for the assignment of a task. One that is no longer needed lasts until its node has confirmed that.
+///
+/// The leader judges by the confirmed witnesses, which today's may replace at any moment. So the node must satisfy both lists.
+pub(crate) fn lease(state: &State, task: &Task) -> Option<TaskLease> {
+    let (confirmed, is_needed) = (state.lease_nodes(task.id), needs_lease(state, task));
+    if confirmed.is_none() && !is_needed {
+        return None;
+    }
+
+    let current = Vec::from_iter(state.witnesses().map(|node| node.id));
+    let confirmed = confirmed.unwrap_or(&current);
+    let others = state
+        .witnesses()
+        .filter(|node| Some(node.id) != task.node && confirmed.binary_search(&node.id).is_ok());
+    Some(TaskLease {
+        witnesses: others.filter_map(|node| node.listen_addr()).collect(),
+        voters: u32::try_from(confirmed.len().max(current.len())).unwrap_or(u32::MAX),
+        report: if is_needed { current } else { Vec::new() },
+    })
 }
 
 /// Whether a task mounts the source of a standby copy for writing.
@@ -128,41 +148,29 @@ pub fn awaits_lease(state: &State, standby: &Standby) -> bool {
         && writers(state, standby).any(|task| is_leased(state, task) && !is_fenced(state, task))
 }
 
-/// Returns a writer of a lost source that nothing will stop, unless a user has given that node up.
+/// Returns a writer of a lost source that nothing will stop.
 pub fn unstoppable_writer<'a>(state: &'a State, standby: &Standby) -> Option<&'a Task> {
     let source = state
         .node(standby.source)
-        .filter(|node| state.is_down(node.id) && node.spec.availability != Availability::Drain)?;
+        .filter(|node| state.is_down(node.id))?;
     // A node that stays down has its tasks orphaned, whether they run or not.
     let may_run = |task: &Task| {
         !task.status.state.ended()
             || task.status.state == TaskState::Orphaned
                 && state.times(task.id).ended >= Some(source.status.since)
+                && !is_leased(state, task)
     };
     let mut tasks = state.tasks_on(source.id).map(|task| &**task);
     tasks.find(|task| {
-        let has_lease =
-            is_spec_fenced(state, task) || is_leased(state, task) && has_enough_nodes(state);
+        let has_lease = is_spec_fenced(state, task) || can_expire(state, task);
         may_run(task) && !has_lease && writes(state, task, standby)
     })
 }
 
-/// Ends the writers of a lost source, if a user has said that its machine is off, or has given it up. A fenced task still
-/// waits for its lease.
-pub fn declare_off(
-    state: &State,
-    standby: &Standby,
-    is_forced: bool,
-    wall: WallTime,
-) -> Vec<Change> {
-    let source = state.node(standby.source);
-    let is_drained = source.is_some_and(|node| node.spec.availability == Availability::Drain);
-    let ended = writers(state, standby).filter(|task| {
-        // A drain asks for no statement about the machine, so a lease that will end is waited for.
-        let is_off =
-            is_forced || is_drained && !(is_leased(state, task) && has_enough_nodes(state));
-        is_off && state.is_away(standby.source) && !is_fenced(state, task)
-    });
+/// Ends the writers of a lost source, whose machine a user has said is off. A fenced task still waits for its lease.
+pub fn declare_off(state: &State, standby: &Standby, wall: WallTime) -> Vec<Change> {
+    let ended = writers(state, standby)
+        .filter(|task| state.is_away(standby.source) && !is_fenced(state, task));
     ended
         .map(|task| orphaned(task.id, DECLARED_OFF, wall))
         .collect()
@@ -192,27 +200,12 @@ pub fn unfenced_share(state: &State, node: NodeId) -> Option<&str> {
     tasks.find_map(|task| data::share_of(state, task))
 }
 
-/// Whether the leader has had sessions with more than half of the nodes for a whole lease. None of them has prolonged one.
-fn has_witnesses(draft: &Draft<'_>, silent: &Node) -> bool {
-    // The silent node does not know those that have joined since it went down, and may not know those from just before.
-    let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    let down_at =
-        (draft.wall.unix_millis()).saturating_sub(millis(draft.now.since(silent.status.since)));
-    let silence = match draft.unresponsive.get(&silent.id) {
-        Some(Unresponsive::Stopped) => RESTART_GRACE,
-        _ => node_loss::period(&draft.state),
-    };
-    let informed_at = down_at.saturating_sub(millis(silence.saturating_add(DELIVERY)));
-    let known = witnesses(&draft.state)
-        .filter(|node| node.created.unix_millis() <= down_at || node.id == silent.id);
-
-    let (mut steady, others): (Vec<_>, Vec<_>) = known.partition(|node| {
-        let seen = draft.seen.nodes.get(&node.id);
-        node.id != silent.id
-            && seen.is_some_and(|seen| seen.session == SessionState::Open && seen.is_steady)
-    });
-    steady.retain(|node| node.created.unix_millis() <= informed_at);
-    steady.len() > others.len()
+/// Whether the leader has had sessions with most witnesses of a task for a whole lease. None of them has prolonged it.
+fn has_witnesses(draft: &Draft<'_>, task: &Task) -> bool {
+    has_majority(&draft.state, task, |node| {
+        let seen = draft.seen.nodes.get(&node);
+        seen.is_some_and(|seen| seen.session == SessionState::Open && seen.is_steady)
+    })
 }
 
 /// Whether `task` may run for another [`LEASE`], at the request of `node`. `state` must be from a linearizable read that began
@@ -221,7 +214,7 @@ pub fn grants(state: &State, node: NodeId, task: TaskId) -> bool {
     let Some(task) = state.task(task) else {
         return false;
     };
-    if needs_lease(state, task) && !fails_over_with_share(state, task) {
+    if !is_spec_fenced(state, task) && !fails_over_with_share(state, task) {
         let is_superseded = |standby: &Standby| {
             standby.phase == StandbyPhase::Promoting && writes(state, task, standby)
         };
@@ -275,6 +268,14 @@ pub(super) fn revoke(draft: &mut Draft<'_>, id: TaskId) {
     }
 }
 
+/// Whether witnesses may still prolong a revoked lease, and no user has accepted that.
+fn may_be_prolonged(state: &State, task: &Task) -> bool {
+    // Without `--force`, a node is removed only if the leases of its tasks can expire.
+    let is_lost =
+        |node| state.is_down(node) || state.node(node).is_none() && can_expire(state, task);
+    holds_back(state, task).is_some() || !is_fenced(state, task) && task.node.is_some_and(is_lost)
+}
+
 /// Ends the tasks whose last lease has expired.
 pub(super) fn end_expired(draft: &mut Draft<'_>) {
     // Cluster time may jump forward with a new leader, so each leader waits by its own clock.
@@ -285,16 +286,15 @@ pub(super) fn end_expired(draft: &mut Draft<'_>) {
             revoked.id,
             revoked.lease_end.unwrap_or(earliest).max(earliest),
         );
-        let silent =
-            holds_back(&draft.state, &revoked).and_then(|_| draft.state.node(revoked.node?));
-        if silent.is_some() {
+        let is_silent = may_be_prolonged(&draft.state, &revoked);
+        if is_silent {
             // A session counts as open for this long after its last heartbeat.
             at = at.after(node_loss::period(&draft.state));
         }
 
         if at > draft.now {
             draft.wake(at);
-        } else if silent.is_some_and(|silent| !has_witnesses(draft, silent)) {
+        } else if is_silent && !has_witnesses(draft, &revoked) {
             draft.wake(draft.now.after(WITNESS_CHECK));
         } else if !is_spec_fenced(&draft.state, &revoked)
             && revoked
@@ -316,23 +316,24 @@ fn end_unrenewed(draft: &mut Draft<'_>) {
         .leading_since
         .after(WAIT)
         .after(node_loss::period(&draft.state));
-    for node in Vec::from_iter(draft.state.down_nodes().cloned()) {
-        let state = &draft.state;
-        let leased = state.tasks_on(node.id).filter(|task| {
-            !task.status.state.ended() && is_leased(state, task) && !is_fenced(state, task)
-        });
-        for task in Vec::from_iter(leased.cloned()) {
-            let has_expired = earliest <= draft.now
-                && !draft.seen.leases.contains(&task.id)
-                && has_witnesses(draft, &node);
-            if !has_expired {
-                draft.wake(draft.now.after(WITNESS_CHECK));
-            } else if !draft.full_for(task.id) {
-                if task.desired <= TaskState::Running {
-                    orchestrate::end(draft, task.id);
-                }
-                draft.change(orphaned(task.id, EXPIRED, draft.wall));
+    let state = &draft.state;
+    let leased = state.leased_tasks().filter_map(|task| state.task(task));
+    let silent = leased.filter(|task| {
+        task.node.is_some_and(|node| state.is_down(node))
+            && !task.status.state.ended()
+            && !is_fenced(state, task)
+    });
+    for task in Vec::from_iter(silent.cloned()) {
+        let has_expired = earliest <= draft.now
+            && !draft.seen.leases.contains(&task.id)
+            && has_witnesses(draft, &task);
+        if !has_expired {
+            draft.wake(draft.now.after(WITNESS_CHECK));
+        } else if !draft.full_for(task.id) {
+            if task.desired <= TaskState::Running {
+                orchestrate::end(draft, task.id);
             }
+            draft.change(orphaned(task.id, EXPIRED, draft.wall));
         }
     }
 }

@@ -92,12 +92,25 @@ pub(super) fn write_task(task: TaskId, condition: TaskCondition) -> stored::Task
         listened_soon: condition.has_listened_soon,
         listened_ms: condition.listened_at.map(ClusterTime::millis),
         stuck: condition.is_stuck,
-        leased: condition.is_leased,
         stray: condition.is_stray,
         paused: condition.is_paused,
         lost_process: condition.lost_process,
         ended_at_memory_limit: condition.ended_at_memory_limit,
     }
+}
+
+pub(super) fn write_lease(task: TaskId, nodes: &[NodeId]) -> stored::HeldLease {
+    stored::HeldLease {
+        task: task.to_bytes(),
+        nodes: wire::LeaseNodes::from(nodes).nodes,
+    }
+}
+
+pub(super) fn read_lease(record: stored::HeldLease) -> Result<(TaskId, Vec<NodeId>), WireError> {
+    let nodes = wire::LeaseNodes {
+        nodes: record.nodes,
+    };
+    Ok((wire::id(&record.task, "lease.task")?, nodes.try_into()?))
 }
 
 pub(super) fn read_task(
@@ -110,7 +123,6 @@ pub(super) fn read_task(
         has_listened_soon: record.listened_soon,
         listened_at: record.listened_ms.map(ClusterTime::from_millis),
         is_stuck: record.stuck,
-        is_leased: record.leased,
         is_stray: record.stray,
         is_paused: record.paused,
         lost_process: record.lost_process,

@@ -95,6 +95,9 @@ pub(super) fn write(object: &Object) -> Content {
         Object::TaskCondition(task, condition) => {
             return Content::TaskCondition(conditions::write_task(*task, *condition));
         }
+        Object::Lease(task, nodes) => {
+            return Content::HeldLease(conditions::write_lease(*task, nodes));
+        }
         Object::UpdateCondition(service, condition) => {
             return Content::UpdateCondition(conditions::write_update(*service, *condition));
         }
@@ -138,6 +141,10 @@ pub(super) fn read(content: Option<Content>) -> Result<Object, RecordError> {
         Some(Content::TaskCondition(record)) => {
             let (task, condition) = conditions::read_task(&record)?;
             Object::TaskCondition(task, condition)
+        }
+        Some(Content::HeldLease(record)) => {
+            let (task, nodes) = conditions::read_lease(record)?;
+            Object::Lease(task, nodes.into())
         }
         Some(Content::UpdateCondition(record)) => {
             let (service, condition) = conditions::read_update(&record)?;

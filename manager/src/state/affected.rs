@@ -46,7 +46,7 @@ impl State {
             && self.services_concern_few(before, &mut nodes)
             && self.networks_concern_few(before, &mut nodes)
             && self.tasks_concern_few(before, &mut nodes);
-        self.add_nodes_with_new_leases(before, &mut nodes);
+        self.add_nodes_with_changed_leases(before, &mut nodes);
         if few {
             AffectedNodes::Only(nodes)
         } else {
@@ -119,6 +119,7 @@ impl State {
         });
         if !witnesses_alike {
             nodes.extend(self.standbys().map(|standby| standby.source));
+            nodes.extend(self.leased_tasks().filter_map(|task| self.task(task)?.node));
             let writers = self.services().filter(|service| has_mounts(service));
             let tasks = writers.flat_map(|service| self.tasks_of(service.id));
             nodes.extend(tasks.filter_map(|task| task.node));
@@ -153,18 +154,12 @@ impl State {
         })
     }
 
-    /// A task that has a lease keeps needing one.
-    fn add_nodes_with_new_leases(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) {
-        for change in before.task_conditions.diff(&self.task_conditions) {
-            if let DiffItem::Add(task, condition)
-            | DiffItem::Update {
-                new: (task, condition),
-                ..
-            } = change
-                && condition.is_leased
-            {
-                nodes.extend(self.task(*task).and_then(|task| task.node));
-            }
+    fn add_nodes_with_changed_leases(&self, before: &Self, nodes: &mut BTreeSet<NodeId>) {
+        for change in before.leases.diff(&self.leases) {
+            let (DiffItem::Add(task, _)
+            | DiffItem::Remove(task, _)
+            | DiffItem::Update { new: (task, _), .. }) = change;
+            nodes.extend(self.task(*task).and_then(|task| task.node));
         }
     }
 

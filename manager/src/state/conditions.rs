@@ -59,7 +59,6 @@ impl State {
     ) -> Option<Change> {
         // A restarted daemon does not know that the task has listened.
         if let Some(before) = self.task_conditions.get(&task) {
-            condition.is_leased = before.is_leased;
             condition.is_stray = before.is_stray;
             condition.has_listened |= before.has_listened;
             condition.has_listened_soon |= before.has_listened_soon;
@@ -93,8 +92,7 @@ impl State {
             return;
         };
         let before = self.task_conditions.get(&id).copied().unwrap_or_default();
-        // Other changes set these, and may have come in between.
-        condition.is_leased = before.is_leased;
+        // Another change sets this, and may have come in between.
         condition.is_stray = before.is_stray;
         let listens = condition.has_listened && !task.status.state.ended();
         // A task may catch up only because it has lost its traffic, so it is monitored again.

@@ -26,6 +26,7 @@ mod files_tests;
 mod firewall;
 mod index;
 mod jobs;
+mod leases;
 pub(crate) mod legacy;
 pub(crate) mod listening;
 mod object;
@@ -150,6 +151,7 @@ pub struct State {
     /// Only the nodes against which there is evidence.
     conditions: OrdMap<NodeId, Arc<NodeCondition>>,
     task_conditions: OrdMap<TaskId, TaskCondition>,
+    leases: OrdMap<TaskId, Arc<[NodeId]>>,
     update_conditions: OrdMap<ServiceId, UpdateCondition>,
     encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,

@@ -109,6 +109,8 @@ pub enum Object {
     NodeCondition(NodeId, Arc<NodeCondition>),
     /// The condition of a task.
     TaskCondition(TaskId, TaskCondition),
+    /// The nodes that can prolong the lease of a task.
+    Lease(TaskId, Arc<[NodeId]>),
     /// The condition of a service's update.
     UpdateCondition(ServiceId, UpdateCondition),
     /// The result of a capacity drill.
@@ -218,6 +220,7 @@ impl State {
             .chain(serving.map(|(node, since)| Object::ServingNode(node, since)))
             .chain(conditions.map(|(node, found)| Object::NodeCondition(node, found.clone())))
             .chain(self.condition_records())
+            .chain((self.leases.iter()).map(|(task, nodes)| Object::Lease(*task, nodes.clone())))
             .chain(drills.map(Object::CapacityDrill))
             .chain(self.turns().cloned().map(Object::Turn))
             .chain(self.stack_records().map(StackChange).map(Object::Stack))
@@ -297,6 +300,9 @@ impl State {
             Object::TaskCondition(id, condition) => {
                 self.index.strays.extend(condition.is_stray.then_some(id));
                 self.task_conditions.insert(id, condition);
+            }
+            Object::Lease(id, nodes) => {
+                self.leases.insert(id, nodes);
             }
             Object::UpdateCondition(id, condition) => {
                 self.update_conditions.insert(id, condition);

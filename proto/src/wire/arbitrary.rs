@@ -335,8 +335,8 @@ impl Generator {
                     target: draw.option(Self::text),
                     is_unwritten: draw.0.random(),
                 });
-                let is_leased = draw.0.random();
-                (draw.id(), crate::assignment::TaskData { mounts, is_leased })
+                let lease = draw.option(|draw| draw.list(|draw| draw.id()));
+                (draw.id(), crate::assignment::TaskData { mounts, lease })
             }),
             firewall: self.option(|draw| {
                 let mut firewall = crate::firewall::Firewall::default();
@@ -369,11 +369,14 @@ impl Generator {
         AssignedTask {
             data: self.option(|draw| crate::assignment::SlotData {
                 keeps_anonymous: draw.0.random(),
-                needs_lease: draw.0.random(),
                 is_only_writer: draw.0.random(),
                 is_new_writer: draw.0.random(),
                 volumes: [(draw.text(), draw.text())].into(),
-                witnesses: draw.list(|draw| (draw.ipv4(), 2377).into()),
+                lease: draw.option(|draw| crate::assignment::TaskLease {
+                    witnesses: draw.list(|draw| (draw.ipv4(), 2377).into()),
+                    voters: draw.0.random(),
+                    report: draw.list(|draw| draw.id()),
+                }),
             }),
             id: self.near(),
             service: self.near(),

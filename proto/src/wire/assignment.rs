@@ -6,10 +6,11 @@ use std::sync::Arc;
 use super::field::{digest, enumeration, id, ipv4, list, message, network_port};
 use super::{WireError, WireId};
 use crate::assignment::{
-    AssignedAttachment, AssignedTask, Assignment, Generation, MountData, Report, SlotData, TaskData,
+    AssignedAttachment, AssignedTask, Assignment, Generation, MountData, Report, SlotData,
+    TaskData, TaskLease,
 };
 use crate::expand::TemplateInputs;
-use crate::ids::{NetworkId, TaskId};
+use crate::ids::{NetworkId, NodeId, TaskId};
 use crate::image::Digest;
 use crate::spec::Protocol;
 use crate::task::TaskStatus;
@@ -119,10 +120,13 @@ impl From<&SlotData> for wire::SlotData {
         Self {
             keeps_anonymous: data.keeps_anonymous,
             volumes: data.volumes.clone(),
-            needs_lease: data.needs_lease,
             is_only_writer: data.is_only_writer,
             is_new_writer: data.is_new_writer,
-            witnesses: data.witnesses.iter().copied().map(Into::into).collect(),
+            lease: data.lease.as_ref().map(|lease| wire::TaskLease {
+                witnesses: lease.witnesses.iter().copied().map(Into::into).collect(),
+                voters: lease.voters,
+                report: Some(lease.report.as_slice().into()),
+            }),
         }
     }
 }
@@ -134,11 +138,37 @@ impl TryFrom<wire::SlotData> for SlotData {
         Ok(Self {
             keeps_anonymous: from.keeps_anonymous,
             volumes: from.volumes,
-            needs_lease: from.needs_lease,
             is_only_writer: from.is_only_writer,
             is_new_writer: from.is_new_writer,
-            witnesses: list(from.witnesses, "witnesses")?,
+            lease: super::field::optional(from.lease, "lease")?,
         })
+    }
+}
+
+impl TryFrom<wire::TaskLease> for TaskLease {
+    type Error = WireError;
+
+    fn try_from(from: wire::TaskLease) -> Result<Self, WireError> {
+        Ok(Self {
+            witnesses: list(from.witnesses, "witnesses")?,
+            voters: from.voters,
+            report: message(from.report, "report")?,
+        })
+    }
+}
+
+impl From<&[NodeId]> for wire::LeaseNodes {
+    fn from(nodes: &[NodeId]) -> Self {
+        let nodes = nodes.iter().map(|node| node.to_bytes()).collect();
+        Self { nodes }
+    }
+}
+
+impl TryFrom<wire::LeaseNodes> for Vec<NodeId> {
+    type Error = WireError;
+
+    fn try_from(from: wire::LeaseNodes) -> Result<Self, WireError> {
+        from.nodes.iter().map(|node| id(node, "nodes")).collect()
     }
 }
 
@@ -153,7 +183,7 @@ impl wire::TaskData {
         Self {
             task: task.to_bytes(),
             mounts: mounts.collect(),
-            leased: data.is_leased,
+            lease: data.lease.as_deref().map(Into::into),
         }
     }
 }
@@ -169,7 +199,7 @@ impl TryFrom<wire::TaskData> for (TaskId, TaskData) {
         });
         let data = TaskData {
             mounts: mounts.collect(),
-            is_leased: from.leased,
+            lease: super::field::optional(from.lease, "lease")?,
         };
         Ok((id(&from.task, "task")?, data))
     }

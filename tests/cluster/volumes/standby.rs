@@ -397,6 +397,59 @@ fn a_database_with_a_standby_copy_outlives_its_daemon_its_link_to_the_leader_and
 
 #[test]
 #[ignore = "slow tier"]
+fn a_database_without_its_standby_copy_outlives_a_cut_and_gets_a_lease_with_the_next_copy() {
+    let scene = sqlite();
+    let (cluster, lab) = (&scene.cluster, &scene.cluster.lab);
+    let keepers = |count: &str| {
+        let command = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c skep-leases || true";
+        cluster.until("the lease has changed", || {
+            cluster.shell("node-2", command).trim() == count
+        });
+    };
+    keepers("1");
+    scene.ok("service update --label-rm skep.standby db");
+    keepers("0");
+    lab.cut("node-2").unwrap();
+    let end = Instant::now() + LEASE + Duration::from_secs(5);
+    cluster.until("a lease is over", || Instant::now() > end);
+    let before = scene.committed().len();
+    cluster.until("it commits", || scene.committed().len() > before + 10);
+    lab.heal("node-2").unwrap();
+
+    scene.ok("service update --standby 1s db");
+    keepers("1");
+    scene.refreshes("node-3");
+    lab.cut("node-2").unwrap();
+    scene.status_says("skep volume promote rows");
+    scene.ok("volume promote rows");
+    scene.commits_on("node-3");
+    assert_eq!(writers(&scene).len(), 2);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_forced_promotion_waits_while_the_old_task_asks_for_its_lease() {
+    let scene = sqlite();
+    let lab = &scene.cluster.lab;
+    scene.refreshes("node-3");
+    lab.kill_daemon("node-2").unwrap();
+    scene.status_says("skep volume promote rows");
+
+    std::thread::scope(|scope| {
+        let (cluster, end) = (&scene.cluster, Instant::now() + Duration::from_secs(8));
+        scope.spawn(move || {
+            cluster.until("the command has waited", || Instant::now() > end);
+            lab.kill("node-2").unwrap();
+        });
+        scene.ok("volume promote --force rows");
+        assert!(Instant::now() > end);
+    });
+    scene.commits_on("node-3");
+    assert_eq!(writers(&scene).len(), 2);
+}
+
+#[test]
+#[ignore = "slow tier"]
 fn with_two_nodes_a_promotion_needs_the_statement_that_the_source_is_off() {
     let cluster = Cluster::up(SKEP, 1, 1);
     load_sqlite(&cluster);

@@ -264,7 +264,7 @@ impl World {
                 }];
                 let data = TaskData {
                     mounts,
-                    is_leased: false,
+                    lease: None,
                 };
                 operations.push(VolumeOperation::TaskData(*task, data).into());
             }

@@ -212,7 +212,7 @@ impl World {
                 .any(|oracle| oracle.leases.contains_key(&id))
         };
         let data = TaskData {
-            is_leased: true,
+            lease: Some(state.witnesses().map(|node| node.id).collect()),
             ..TaskData::default()
         };
         let is_news = |(node, id): &(NodeId, TaskId)| {

@@ -162,7 +162,7 @@ fn a_cut_that_may_outlast_a_lease_counts_as_a_kill() {
 
     let task = bench.tasks(|it| it.node == Some(NodeId::new(4)))[0].id;
     let data = TaskData {
-        is_leased: true,
+        lease: Some(bench.state.witnesses().map(|node| node.id).collect()),
         ..TaskData::default()
     };
     bench.operate(VolumeOperation::TaskData(task, data));

@@ -41,7 +41,7 @@ impl Bench {
             task.id,
             TaskData {
                 mounts,
-                is_leased: false,
+                lease: None,
             },
         ));
     }
@@ -381,12 +381,13 @@ fn the_writer_of_a_share_is_replaced_only_once_it_has_certainly_stopped() {
         let mut bench = placed(nodes, 1, mounting(NFS));
         bench.converge();
         let old = bench.only();
-        assert_eq!(bench.data_of(&old).needs_lease, nodes > 2);
+        assert_eq!(bench.data_of(&old).lease.is_some(), nodes > 2);
+        let lease = bench.data_of(&old).lease.filter(|_| is_leased);
         bench.operate(VolumeOperation::TaskData(
             old.id,
             TaskData {
                 mounts: Vec::new(),
-                is_leased,
+                lease: lease.map(|lease| lease.report),
             },
         ));
         let unfenced = fence::unfenced_share(&bench.state, NodeId::new(1));

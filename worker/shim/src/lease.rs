@@ -16,6 +16,7 @@ pub const EXPIRED: &str =
 pub struct Lease {
     timer: OwnedFd,
     until_ms: u64,
+    is_ended: bool,
 }
 
 impl Lease {
@@ -24,6 +25,7 @@ impl Lease {
         let mut lease = Self {
             timer: timer::create()?,
             until_ms: 0,
+            is_ended: false,
         };
         lease.extend(until_ms.max(1))?;
         match wait::clone_outside()? {
@@ -36,7 +38,19 @@ impl Lease {
     pub fn extend(&mut self, until_ms: u64) -> kernel::Result<()> {
         if until_ms > self.until_ms {
             timer::set(self.timer.as_fd(), until_ms)?;
-            self.until_ms = until_ms;
+            (self.until_ms, self.is_ended) = (until_ms, false);
+        }
+        if self.is_ended {
+            return Err(kernel::Errno(libc::ETIME));
+        }
+        Ok(())
+    }
+
+    /// Lets the container run without a lease, unless that has expired or lasts beyond `until_ms`.
+    pub fn end(&mut self, until_ms: u64) -> kernel::Result<()> {
+        if until_ms >= self.until_ms && !self.has_expired() {
+            timer::set(self.timer.as_fd(), 0)?;
+            (self.until_ms, self.is_ended) = (until_ms, true);
         }
         Ok(())
     }

@@ -60,6 +60,8 @@ pub enum LaterRequest {
     /// Like [`Request::Lease`], for a container that had none at its start. A supervisor of 0.4.0 refuses this, and would
     /// accept the other request although it cannot enforce it after an exec.
     Lease(u64),
+    /// End that lease, unless it lasts beyond this time. Delayed requests for a lease up to this time are then refused.
+    EndLease(u64),
 }
 
 /// The number of the variant after the last one of [`Request`], which every earlier supervisor refuses.

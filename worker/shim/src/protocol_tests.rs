@@ -50,6 +50,10 @@ fn released_bytes_never_change() {
         bytes(&(LATER_REQUEST, LaterRequest::Lease(5))),
         [3, 0, 0, 0, 13, 1, 5]
     );
+    assert_eq!(
+        bytes(&(LATER_REQUEST, LaterRequest::EndLease(5))),
+        [3, 0, 0, 0, 13, 2, 5]
+    );
     assert_eq!(bytes(&Request::Held), [1, 0, 0, 0, 8]);
     assert_eq!(bytes(&Request::Attach), [1, 0, 0, 0, 10]);
     assert_eq!(bytes(&Request::CloseInput), [1, 0, 0, 0, 11]);

@@ -349,6 +349,9 @@ impl Supervisor {
             (Some((LATER_REQUEST, LaterRequest::Lease(until_ms))), []) => {
                 reply_to(self.lease(until_ms))
             }
+            (Some((LATER_REQUEST, LaterRequest::EndLease(until_ms))), []) => {
+                reply_to((self.lease.as_mut()).map_or(Ok(()), |lease| lease.end(until_ms)))
+            }
             _ => Reply::Refused("this supervisor does not support the request".into()),
         })
     }

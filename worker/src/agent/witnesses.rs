@@ -4,6 +4,7 @@
 //! half of all have no leader, the node renews the lease itself. A leader takes the task for stopped only after it has had sessions
 //! with more than half of the nodes for a whole lease, so both never happen at once.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -125,10 +126,8 @@ pub(super) async fn pass_lease<E: TaskRuntime, K: Kernel>(
     if assigned(agent, task).is_none_or(|task| task.spec.fenced) {
         drop(agent.exec().lease(task, until).await);
     } else if agent.exec().lease_late(task, until).await.is_ok() {
-        agent
-            .tools
-            .outbox
-            .edit_data(task, |data| data.is_leased = true);
+        let report = assigned(agent, task).and_then(|task| Some(task.lease()?.report.clone()));
+        (agent.tools.outbox).edit_data(task, |data| data.lease = report);
     }
 }
 
@@ -137,6 +136,8 @@ pub(super) async fn pass_lease<E: TaskRuntime, K: Kernel>(
 pub(crate) struct LeasedTasks {
     pub(crate) tasks: Vec<TaskId>,
     pub(crate) witnesses: Vec<SocketAddr>,
+    /// Half of this many nodes must have no leader.
+    pub(crate) voters: u32,
 }
 
 impl LeasedTasks {
@@ -155,11 +156,20 @@ impl LeasedTasks {
 
     pub(crate) fn of(assignment: Option<&Assignment>) -> Self {
         let mut leased = Self::default();
-        for task in assignment.iter().flat_map(|it| it.tasks.values()) {
-            if let Some(witnesses) = task.witnesses() {
-                leased.tasks.push(task.id);
-                witnesses.clone_into(&mut leased.witnesses);
+        let tasks = assignment
+            .iter()
+            .flat_map(|assignment| assignment.tasks.values());
+        for (task, lease) in tasks.filter_map(|task| Some((task.id, task.lease()?))) {
+            // The lists differ only until the managers have heard of a new one. One round must then satisfy all.
+            if leased.tasks.is_empty() {
+                leased.witnesses.clone_from(&lease.witnesses);
+            } else if leased.witnesses != lease.witnesses {
+                leased
+                    .witnesses
+                    .retain(|address| lease.witnesses.contains(address));
             }
+            leased.voters = leased.voters.max(lease.voters);
+            leased.tasks.push(task);
         }
         leased
     }
@@ -187,7 +197,7 @@ impl LeasedTasks {
 
         // This node counts as one of them.
         let mut without_leader = 1;
-        while without_leader * 2 < self.witnesses.len() + 1 {
+        while without_leader * 2 < self.voters {
             let Some(response) = responses.next().await else {
                 return Vec::new();
             };
@@ -198,14 +208,52 @@ impl LeasedTasks {
                     .filter(|task| response.granted.contains(&task.to_bytes()))
                     .collect();
             }
-            without_leader += usize::from(response.lost);
+            without_leader += u32::from(response.lost);
         }
         self.tasks.clone()
     }
 }
 
-/// Renews the leases that the leader does not. Never returns.
+/// Renews the leases that the leader does not, and ends those that are no longer needed. Never returns.
 pub(crate) async fn run<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, dial: Dial) {
+    tokio::join!(prolong_overdue(&agent, dial), end_unneeded(&agent));
+}
+
+async fn end_unneeded<E: TaskRuntime, K: Kernel>(agent: &Agent<E, K>) {
+    let mut assignment = agent.assignment();
+    // An earlier daemon may have stopped before it had ended a lease.
+    let mut leased: BTreeSet<TaskId> = (assignment.borrow().iter())
+        .flat_map(|assignment| assignment.tasks.values())
+        .filter(|task| task.data.is_some() && !task.spec.fenced)
+        .map(|task| task.id)
+        .collect();
+    // With the time at which each expires anyway.
+    let mut ending: BTreeMap<TaskId, Duration> = BTreeMap::new();
+    loop {
+        let now = since_boot();
+        let needed = LeasedTasks::of(assignment.borrow_and_update().as_deref()).tasks;
+        // A renewal that is under way must not begin the lease again.
+        let until = since_boot().saturating_add(LEASE + INTERVAL);
+        ending.extend(leased.iter().map(|task| (*task, until)));
+        leased = BTreeSet::from_iter(needed);
+        ending.retain(|task, end| *end > now && !leased.contains(task));
+
+        let end = |task: TaskId| async move { (task, agent.exec().end_lease(task, until).await) };
+        let requests = Vec::from_iter(ending.keys().copied().map(end));
+        for (task, result) in futures_util::future::join_all(requests).await {
+            if result.is_ok() {
+                ending.remove(&task);
+            }
+        }
+        if !ending.is_empty() {
+            tokio::time::sleep(INTERVAL).await;
+        } else if assignment.changed().await.is_err() {
+            return std::future::pending().await;
+        }
+    }
+}
+
+async fn prolong_overdue<E: TaskRuntime, K: Kernel>(agent: &Agent<E, K>, dial: Dial) {
     let mut assignment = agent.assignment();
     loop {
         let mut overdue = LeasedTasks::next(&mut assignment).await;
@@ -216,7 +264,7 @@ pub(crate) async fn run<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, dial
         });
         if !overdue.tasks.is_empty() {
             let prolonged = overdue.prolong(&dial).await.into_iter();
-            let passed = prolonged.map(|task| pass_lease(&agent, task, until));
+            let passed = prolonged.map(|task| pass_lease(agent, task, until));
             futures_util::future::join_all(Vec::from_iter(passed)).await;
         }
         tokio::time::sleep(INTERVAL).await;

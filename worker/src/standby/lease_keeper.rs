@@ -43,6 +43,7 @@ struct Message {
     credentials: Credentials,
     tasks: Vec<String>,
     witnesses: Vec<SocketAddr>,
+    voters: u32,
 }
 
 /// Runs the process while the node has tasks that need it. Never returns.
@@ -53,7 +54,7 @@ pub(crate) async fn keep_running(
 ) {
     loop {
         LeasedTasks::next(&mut assignment).await;
-        if let Err(error) = start_and_feed(&assignment, &identity, &exec_root).await {
+        if let Err(error) = start_and_feed(&mut assignment, &identity, &exec_root).await {
             tracing::warn!(%error, "the process that renews leases has failed; starting it again");
             sleep(INTERVAL).await;
         }
@@ -61,17 +62,18 @@ pub(crate) async fn keep_running(
 }
 
 async fn start_and_feed(
-    assignment: &Assignments,
+    assignment: &mut Assignments,
     identity: &Identity,
     exec_root: &Path,
 ) -> io::Result<()> {
     let mut input = spawn_beside_daemon(LEASE_KEEPER_SUBCOMMAND, &[exec_root])?;
     loop {
-        let leased = LeasedTasks::of(assignment.borrow().as_deref());
+        let leased = LeasedTasks::of(assignment.borrow_and_update().as_deref());
         let message = Message {
             credentials: identity.credentials(),
             tasks: leased.tasks.iter().map(ToString::to_string).collect(),
             witnesses: leased.witnesses,
+            voters: leased.voters,
         };
         let mut line = serde_json::to_vec(&message)?;
         line.push(b'\n');
@@ -79,7 +81,10 @@ async fn start_and_feed(
         if message.tasks.is_empty() {
             return Ok(());
         }
-        sleep(HEARTBEAT).await;
+        // The process must know a new list of witnesses before the managers rely on it.
+        if let Ok(Err(_)) = timeout(HEARTBEAT, assignment.changed()).await {
+            return std::future::pending().await;
+        }
     }
 }
 
@@ -145,6 +150,7 @@ async fn renew(message: &Message, exec_root: &Path) -> bool {
             .filter_map(|id| id.parse().ok())
             .collect(),
         witnesses: message.witnesses.clone(),
+        voters: message.voters,
     };
     let until = since_boot().saturating_add(LEASE);
     let prolonged = leased.prolong(&dial::by_identity(identity)).await;

@@ -188,7 +188,7 @@ fn write_to_image_volume(world: &mut World) {
             target: Some("/data".to_owned()),
             is_unwritten: false,
         }],
-        is_leased: false,
+        lease: None,
     };
     let task = world.state.tasks().next().unwrap().id;
     world.change(crate::state::VolumeOperation::TaskData(task, data).into());

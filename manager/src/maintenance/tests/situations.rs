@@ -84,7 +84,7 @@ fn last_witness(world: &mut World) {
             .push("node.hostname==node-2".parse().unwrap());
     });
     let data = TaskData {
-        is_leased: true,
+        lease: Some(world.state.witnesses().map(|node| node.id).collect()),
         ..TaskData::default()
     };
     let task = world.state.tasks().next().unwrap().id;

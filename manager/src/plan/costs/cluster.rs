@@ -176,8 +176,9 @@ impl Review<'_> {
     /// Names the tasks of other nodes whose leases too few nodes would be left to prolong without a leader.
     fn witnesses(&mut self) {
         let state = self.state;
-        let all = fence::witnesses(state).count();
-        let left = fence::witnesses(state)
+        let all = state.witnesses().count();
+        let left = state
+            .witnesses()
             .filter(|node| node.id != self.node.id && !state.is_down(node.id))
             .count();
         let leased = state.tasks().filter(|task| {

@@ -323,6 +323,7 @@ impl State {
         }
         self.index_task(id, None);
         self.task_conditions.remove(&id);
+        self.leases.remove(&id);
         self.index.strays.remove(&id);
         self.touch_endpoints(Some(&old), None);
         if self.tasks_in(old.service, old.slot).next().is_none() {

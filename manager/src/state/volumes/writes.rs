@@ -49,10 +49,10 @@ impl State {
                 Some(known) => known.is_unwritten,
             }
         };
-        let is_leased = self.task_condition(task.id, &task.status).is_leased;
+        let is_new_lease = |nodes| self.is_new_lease(task.id, nodes);
         self.has(Feature::SlotData)
             && !task.status.state.ended()
-            && (data.is_leased && !is_leased || data.mounts.iter().any(differs))
+            && (data.lease.as_deref().is_some_and(is_new_lease) || data.mounts.iter().any(differs))
     }
 
     pub(super) fn track_writes(&mut self, id: TaskId, data: &TaskData) {
@@ -66,8 +66,8 @@ impl State {
         let Some(service) = self.service(task.service).cloned() else {
             return;
         };
-        if data.is_leased {
-            self.task_conditions.entry(id).or_default().is_leased = true;
+        if let Some(nodes) = &data.lease {
+            self.confirm_lease(id, nodes);
         }
 
         let had_data = self.has_own_data(&service, task.slot);

@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use skep_proto::assignment::TaskData;
+use skep_proto::assignment::{TaskData, TaskLease};
 use skep_proto::ids::{NodeId, RequestId, TaskId};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::option::{STANDBY, STANDBY_FAILOVER};
 use skep_proto::spec::{Mount, MountSource, ServiceSpec, VolumeUse};
 use skep_proto::task::{Task, TaskState, TaskStatus};
-use skep_proto::time::WallTime;
 
 use super::*;
 use crate::decision::{CallError, ErrorKind, MoveStep};
@@ -105,7 +104,7 @@ fn running_on(world: &World) -> Vec<u128> {
 /// Promotes the copy of a machine that is declared to be off.
 fn promote(world: &mut World) {
     let copy = standby::promotable(&world.state, "rows").unwrap();
-    let off = fence::declare_off(&world.state, copy, true, world.facts.wall);
+    let off = fence::declare_off(&world.state, copy, world.facts.wall);
     let outcome = world.apply(standby::promotion(&world.state, copy, world.facts.now).with(off));
     assert!(outcome.is_fully_applied(), "{outcome:?}");
     world.run(5);
@@ -120,7 +119,7 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
     let task = world.state.tasks().next().unwrap().id;
     assert!(
         assign(&world.state, NodeId::new(1), 1).tasks[&task]
-            .witnesses()
+            .lease()
             .is_some()
     );
     world.turn(1, NodeState::Down);
@@ -131,11 +130,7 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
         is_unstoppable(&world),
         "its node has not confirmed the lease"
     );
-    let data = TaskData {
-        is_leased: true,
-        ..TaskData::default()
-    };
-    world.change(VolumeOperation::TaskData(task, data).into());
+    confirm_lease(&mut world, task);
     assert!(!is_unstoppable(&world));
 
     // Another node passes its requests on, for longer than the managers wait for its own.
@@ -171,37 +166,124 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
     }
 }
 
-#[test]
-fn a_node_that_the_lost_one_may_not_know_is_no_witness() {
-    for (joined_ms_before, has_expired) in [(4_000, false), (9_000, true)] {
-        let mut world = world_with(|_| {});
-        let created = WallTime::from_unix_millis(world.facts.wall.unix_millis() - joined_ms_before);
-        let mut late = Node::clone(world.state.node(NodeId::new(3)).unwrap());
-        world.change(Change::DeleteNode {
-            node: late.id,
-            version: late.version,
-        });
-        (late.id, late.version, late.created) = (NodeId::new(4), 0, created);
-        world.change(Change::PutNode(Arc::new(late)));
-        for node in [1, 2, 4] {
-            world.edit_node(node, |node| node.description.listen_port = Some(2377));
-        }
-        let task = world.state.tasks().next().unwrap().id;
-        let data = TaskData {
-            is_leased: true,
-            ..TaskData::default()
-        };
-        world.change(VolumeOperation::TaskData(task, data).into());
+fn lease_of(world: &World, task: TaskId) -> Option<TaskLease> {
+    let assignment = assign(&world.state, NodeId::new(1), 1);
+    assignment.tasks[&task].lease().cloned()
+}
 
-        world.turn(1, NodeState::Down);
-        for node in [2, 4] {
-            let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
-            (seen.session, seen.is_steady) = (SessionState::Open, true);
-        }
-        world.run(30);
-        let copy = world.state.standbys().next().unwrap();
-        assert_eq!(!fence::awaits_lease(&world.state, copy), has_expired);
+fn report(world: &mut World, task: TaskId, nodes: Vec<NodeId>) {
+    let data = TaskData {
+        lease: Some(nodes),
+        ..TaskData::default()
+    };
+    world.change(VolumeOperation::TaskData(task, data).into());
+}
+
+fn confirm_lease(world: &mut World, task: TaskId) {
+    report(world, task, lease_of(world, task).unwrap().report);
+}
+
+/// A database on node 1 whose lease three nodes can prolong.
+fn leased_world() -> (World, TaskId) {
+    let mut world = world_with(|_| {});
+    for node in [1, 2, 3] {
+        world.edit_node(node, |node| node.description.listen_port = Some(2377));
     }
+    let task = world.state.tasks().next().unwrap().id;
+    confirm_lease(&mut world, task);
+    assert_eq!(world.state.reloaded(), world.state);
+    (world, task)
+}
+
+fn join(world: &mut World, id: u128) {
+    let mut node = Node::clone(world.state.node(NodeId::new(3)).unwrap());
+    (node.id, node.version) = (NodeId::new(id), 0);
+    node.number += u16::try_from(id).unwrap();
+    node.description.hostname = format!("node-{id}");
+    world.change(Change::PutNode(Arc::new(node)));
+    assert!(world.state.node(NodeId::new(id)).is_some());
+}
+
+fn expires_beside(mut world: World, steady: &[u128]) -> bool {
+    world.turn(1, NodeState::Down);
+    for node in steady {
+        let seen = world.liveness.nodes.entry(NodeId::new(*node)).or_default();
+        (seen.session, seen.is_steady) = (SessionState::Open, true);
+    }
+    world.run(30);
+    let copy = world.state.standbys().next().unwrap();
+    fence::writers(&world.state, copy).next().is_none()
+}
+
+#[test]
+fn only_the_witnesses_that_the_lost_node_has_confirmed_count() {
+    for (is_confirmed, steady, has_expired) in [
+        (false, &[2, 4, 5][..], false),
+        (false, &[2, 3], true),
+        (true, &[2, 4, 5], true),
+        (true, &[2, 3], false),
+    ] {
+        let (mut world, task) = leased_world();
+        join(&mut world, 4);
+        let outdated = lease_of(&world, task).unwrap().report;
+        join(&mut world, 5);
+        report(&mut world, task, outdated);
+        let lease = lease_of(&world, task).unwrap();
+        assert_eq!((lease.witnesses.len(), lease.voters), (2, 5));
+        if is_confirmed {
+            confirm_lease(&mut world, task);
+            assert_eq!(lease_of(&world, task).unwrap().witnesses.len(), 4);
+        }
+        assert_eq!(expires_beside(world, steady), has_expired, "{steady:?}");
+    }
+}
+
+#[test]
+fn a_witness_that_was_removed_after_the_cut_may_still_prolong_the_lease() {
+    let (mut world, task) = leased_world();
+    join(&mut world, 4);
+    confirm_lease(&mut world, task);
+    let removed = world.state.node(NodeId::new(4)).unwrap().clone();
+    world.change(Change::DeleteNode {
+        node: removed.id,
+        version: removed.version,
+    });
+    assert!(!expires_beside(world, &[2, 3]));
+}
+
+#[test]
+fn a_drain_ends_a_leased_task_only_once_no_witness_can_prolong_it() {
+    for (steady, has_expired) in [(&[2][..], false), (&[2, 3], true)] {
+        let (mut world, _) = leased_world();
+        world.turn(1, NodeState::Down);
+        world.edit_node(1, |node| node.spec.availability = Availability::Drain);
+        assert_eq!(expires_beside(world, steady), has_expired);
+    }
+}
+
+#[test]
+fn a_lease_ends_after_its_standby_copy_once_the_node_has_confirmed_that() {
+    let (mut world, task) = leased_world();
+    world.update("db", |spec| drop(spec.labels.remove(STANDBY.label)));
+    world.run(10);
+    assert_eq!(lease_of(&world, task).unwrap().report, []);
+
+    let before = world.state.clone();
+    confirm_lease(&mut world, task);
+    assert_eq!(lease_of(&world, task), None);
+    assert!(world.state.concerned_since(&before).has(NodeId::new(1)));
+    // Its daemon may have died before it has ended the lease.
+    assert!(fence::grants(&world.state, NodeId::new(3), task));
+}
+
+#[test]
+fn a_drain_does_not_say_that_a_lost_source_is_off() {
+    let mut world = world_with(|_| {});
+    world.turn(1, NodeState::Down);
+    world.edit_node(1, |node| node.spec.availability = Availability::Drain);
+    world.run(30);
+    let copy = standby::promotable(&world.state, "rows").unwrap();
+    assert!(fence::unstoppable_writer(&world.state, copy).is_some());
 }
 
 #[test]

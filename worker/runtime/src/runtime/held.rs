@@ -16,8 +16,17 @@ impl Container {
     /// # Errors
     /// [`RuntimeError::Shim`], also if its supervisor is of a release that could not enforce the lease.
     pub async fn lease_late(&self, until: Duration) -> Result<(), RuntimeError> {
-        let leased = lease_late(&self.place.socket(), until).await;
+        let leased = change_lease(&self.place.socket(), LaterRequest::Lease, until).await;
         leased.map_err(|source| self.failed("renew the lease of", source))
+    }
+
+    /// Ends such a lease, unless it lasts beyond `until`. Only a later time begins another.
+    ///
+    /// # Errors
+    /// [`RuntimeError::Shim`].
+    pub async fn end_lease(&self, until: Duration) -> Result<(), RuntimeError> {
+        let ended = change_lease(&self.place.socket(), LaterRequest::EndLease, until).await;
+        ended.map_err(|source| self.failed("end the lease of", source))
     }
 
     /// Has the supervisor keep up to three descriptors open until the container exits.
@@ -108,7 +117,7 @@ impl Supervisor {
     /// # Errors
     /// Fails if the supervisor is gone or does not respond.
     pub async fn lease_late(&self, until: Duration) -> Result<(), ShimError> {
-        lease_late(&self.socket, until).await
+        change_lease(&self.socket, LaterRequest::Lease, until).await
     }
 
     /// Whether the supervisor has not exited.
@@ -125,8 +134,12 @@ impl Supervisor {
     }
 }
 
-async fn lease_late(socket: &Path, until: Duration) -> Result<(), ShimError> {
-    let request = LaterRequest::Lease(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
+async fn change_lease(
+    socket: &Path,
+    change: fn(u64) -> LaterRequest,
+    until: Duration,
+) -> Result<(), ShimError> {
+    let request = change(u64::try_from(until.as_millis()).unwrap_or(u64::MAX));
     let exchange = async {
         let mut connection = Connection::open(socket).await?;
         connection.send_later(&request, &[]).await?;

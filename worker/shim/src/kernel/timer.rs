@@ -13,7 +13,7 @@ pub fn create() -> Result<OwnedFd> {
     Ok(unsafe { OwnedFd::from_raw_fd(fd) })
 }
 
-/// Sets a timer to expire at `milliseconds` since boot, which must not be 0.
+/// Sets a timer to expire at `milliseconds` since boot. 0 disarms it.
 pub fn set(timer: BorrowedFd<'_>, milliseconds: u64) -> Result<()> {
     let invalid = |_| Errno(libc::EINVAL);
     // SAFETY: all zeros is a valid `itimerspec`.

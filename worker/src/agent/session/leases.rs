@@ -29,7 +29,7 @@ pub(super) async fn renew<E: TaskRuntime, K: Kernel>(agent: Arc<Agent<E, K>>, ch
     loop {
         let current = assignment.borrow().clone();
         let tasks = current.iter().flat_map(|it| it.tasks.values());
-        let leased = tasks.filter(|task| task.spec.fenced || task.witnesses().is_some());
+        let leased = tasks.filter(|task| task.spec.fenced || task.lease().is_some());
         let tasks = Vec::from_iter(leased.map(|task| task.id.to_bytes()));
         if !tasks.is_empty() {
             // The managers count from a later moment, so the lease ends here before it does there.

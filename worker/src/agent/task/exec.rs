@@ -76,6 +76,15 @@ pub trait TaskRuntime: Send + Sync + 'static {
         self.lease(task, until)
     }
 
+    /// Ends such a lease, unless it lasts beyond `until`.
+    fn end_lease(
+        &self,
+        _task: TaskId,
+        _until: Duration,
+    ) -> impl Future<Output = Result<(), ExecError>> + Send {
+        std::future::ready(Ok(()))
+    }
+
     /// Waits until the client of a run has attached, so that it misses no output. Other tasks do not wait. Cancel-safe.
     fn wait_for_client(&self, _task: TaskId) -> impl Future<Output = Result<(), ExecError>> + Send {
         std::future::ready(Ok(()))
@@ -247,6 +256,11 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     async fn lease_late(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
         let leased = self.container(task)?.lease_late(until).await;
         leased.map_err(|error| ExecError::from_chain(&error))
+    }
+
+    async fn end_lease(&self, task: TaskId, until: Duration) -> Result<(), ExecError> {
+        let ended = self.container(task)?.end_lease(until).await;
+        ended.map_err(|error| ExecError::from_chain(&error))
     }
 
     async fn wait_for_client(&self, task: TaskId) -> Result<(), ExecError> {

@@ -54,7 +54,7 @@ pub(crate) enum VolumeCommand {
         /// Volume name.
         #[arg(value_name = "VOLUME")]
         name: String,
-        /// State that the lost machine is off, and do not wait for its tasks to stop.
+        /// State that the lost machine is off, and do not wait for the lease of its task to expire.
         #[arg(long, short)]
         force: bool,
         /// Do not wait until the services run.

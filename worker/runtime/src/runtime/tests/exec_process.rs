@@ -490,3 +490,27 @@ async fn a_lease_that_begins_after_an_exec_kills_and_delays_no_exit() {
         remove(&rig, &container).await;
     }
 }
+
+#[tokio::test]
+async fn an_ended_lease_kills_nothing_and_only_a_later_one_begins_again() {
+    let rig = Rig::new("ended-lease");
+    let container = started(&rig, &rig.plan("ended-lease", "sleep 999")).await;
+    let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
+    let now =
+        std::time::Duration::from_secs_f64(uptime.split(' ').next().unwrap().parse().unwrap());
+    let (length, step) = (
+        std::time::Duration::from_secs(4),
+        std::time::Duration::from_millis(1),
+    );
+    container.lease_late(now + length).await.unwrap();
+    container.end_lease(now + length).await.unwrap();
+    container.lease_late(now + length).await.unwrap_err();
+    tokio::time::timeout(length * 5 / 4, container.wait())
+        .await
+        .unwrap_err();
+
+    container.lease_late(now + length + step).await.unwrap();
+    let ended = tokio::time::timeout(SOON, container.wait()).await;
+    assert_eq!(ended.unwrap().code, 137);
+    remove(&rig, &container).await;
+}
