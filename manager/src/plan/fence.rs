@@ -79,7 +79,9 @@ pub fn needs_lease(state: &State, task: &Task) -> bool {
     let is_leased = is_leased(state, task);
     let has_standby = || {
         state.standbys().any(|standby| {
-            (is_leased || standby.phase == StandbyPhase::Active) && writes(state, task, standby)
+            let counts = standby.phase == StandbyPhase::Active
+                || is_leased && standby.phase == StandbyPhase::Promoting;
+            counts && writes(state, task, standby)
         })
     };
     // With fewer nodes, a lease never expires: its own node is half of all.
