@@ -67,6 +67,7 @@ pub async fn list(call: Call, kind: FileKind) -> Reply {
     let request = wire::ListFilesRequest {
         kind: wire_kind(kind),
         stale: false,
+        with_content: true,
     };
     let mut files = Vec::new();
     for mut entry in call.backend.call(rpc::LIST_FILES, &request).await?.files {
@@ -79,8 +80,8 @@ pub async fn list(call: Call, kind: FileKind) -> Reply {
         {
             continue;
         }
-        // Docker lists configs with their content.
-        if kind == FileKind::Config {
+        // Docker lists configs with their content, which may not have fitted.
+        if kind == FileKind::Config && entry.content.is_none() {
             entry = match get(&call.backend, kind, &id).await {
                 Err(error) if error.status == StatusCode::NOT_FOUND => continue,
                 found => found?.1,

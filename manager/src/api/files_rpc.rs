@@ -13,6 +13,9 @@ use crate::access::Access;
 use crate::rpc::errors;
 use crate::state::{State, uses};
 
+/// Half of what a gRPC client accepts by default.
+const MAX_LISTED_CONTENT: usize = 2 << 20;
+
 impl Control {
     pub(super) async fn handle_create_file(
         &self,
@@ -38,8 +41,20 @@ impl Control {
         let files = state
             .files()
             .filter(|file| file.id.kind() == kind && access.sees_file(file));
+        let with_content = message.with_content && kind == FileKind::Config;
+        let mut room = MAX_LISTED_CONTENT;
+        let files = files.map(|file| {
+            let content = (state.content(file.id, file.newest()))
+                .filter(|content| with_content && content.bytes().len() <= room)
+                .map(|content| content.bytes().to_vec());
+            room = room.saturating_sub(content.as_ref().map_or(0, Vec::len));
+            wire::FileEntry {
+                content,
+                ..entry(&state, access, file)
+            }
+        });
         Ok(wire::ListFilesAnswer {
-            files: files.map(|file| entry(&state, access, file)).collect(),
+            files: files.collect(),
         })
     }
 

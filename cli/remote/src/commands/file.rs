@@ -205,6 +205,7 @@ async fn all(client: &Client, kind: FileKind) -> anyhow::Result<Vec<(File, Vec<S
     let request = wire::ListFilesRequest {
         kind: wire(kind),
         stale: false,
+        with_content: false,
     };
     let response = client.call(rpc::LIST_FILES, &request).await?;
     let file = |entry: wire::FileEntry| {

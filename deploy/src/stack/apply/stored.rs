@@ -14,6 +14,7 @@ pub async fn all(client: &Client) -> anyhow::Result<Vec<File>> {
         let message = wire::ListFilesRequest {
             kind: wire::FileKind::from(kind).into(),
             stale: false,
+            with_content: false,
         };
         let response = client
             .call(rpc::LIST_FILES, &message)
