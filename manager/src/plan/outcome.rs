@@ -78,7 +78,6 @@ pub(crate) fn confirmed_outcome(
     }
     if outcome.state == OutcomeState::Succeeded
         && request.until == Until::Stays
-        && !survey.any_version
         && !service.spec.mode.is_job()
         && let Some((reason, deadline)) = silent_peers::doubt(state, service)
     {

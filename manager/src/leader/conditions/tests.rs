@@ -535,6 +535,12 @@ fn no_rollout_succeeds_once_a_silent_peer_has_lost_its_standby_process() {
     assert_eq!(verdict(&world), OutcomeState::InProgress);
     world.run(200);
     assert_eq!(verdict(&world), OutcomeState::Failed);
+    let scale = Request {
+        kind: skep_proto::rollout::RequestKind::Scale,
+        ..Request::NEWEST
+    };
+    let (outcome, _) = plan::outcome(&world.state, &world.service("web"), scale, world.facts.now);
+    assert_eq!(outcome.state, OutcomeState::Failed);
     assert_eq!(world.state.reloaded(), world.state);
 }
 
