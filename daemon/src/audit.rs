@@ -3,8 +3,7 @@
 //! A call is written when it arrives and again with its result, so that a crash in between leaves a trace. A full or hung
 //! disk fails no call: the log then says how many entries it has lost.
 
-mod files;
-mod layer;
+pub(crate) mod files;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +17,6 @@ use tokio::task::spawn_blocking;
 
 pub(crate) use files::ANONYMOUS;
 use files::{Entry, Outcome, Reader, SYNC_INTERVAL, Writer};
-pub(crate) use layer::audited;
 
 /// Its directory in the data root.
 const DIRECTORY: &str = "audit";
@@ -58,7 +56,7 @@ impl AuditLog {
         }
     }
 
-    async fn record(&self, entry: Entry) {
+    pub(crate) async fn record(&self, entry: Entry) {
         // After a loss, the disk counts as hung until the writer takes the next batch.
         if self.lost.load(Ordering::Relaxed) == 0
             && let Ok(Ok(permit)) = tokio::time::timeout(QUEUE_TIMEOUT, self.queue.reserve()).await

@@ -6,9 +6,9 @@
 #[cfg(target_env = "gnu")]
 mod allocator;
 mod audit;
+mod audit_layer;
 mod backup_stream;
 mod bootstrap;
-mod builds;
 mod call;
 mod caller;
 pub mod check;

@@ -1,5 +1,6 @@
 //! The daemon's life cycle: creating, joining and leaving a cluster.
 
+pub(crate) mod builds;
 mod engine_host;
 mod expired;
 mod fencing;

@@ -32,20 +32,17 @@ use tonic::server::NamedService;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::builds;
 use super::caller::{self, ClientConnection};
 use super::config::Settings;
-use super::engine_api;
 use super::images::ImagesService;
 use super::local::LocalService;
-use super::lock;
-use super::metrics;
 use super::node::Node;
 use super::notify::Notifier;
 use super::shutdown::ShutdownScope;
-use super::socket;
 use super::streams::RelayService;
 use super::volumes::VolumesService;
+use super::{engine_api, lock, metrics, socket};
+use crate::node::builds;
 
 /// Runs the daemon until it gets a stop signal or hits a fatal error.
 ///

@@ -25,8 +25,8 @@ pub use crate::decision::{
 };
 pub use crate::leader::decide::{Actions, Decider};
 use crate::leader::{LiveState, Session};
-pub use crate::plan::routes::trial::Ports;
-use crate::plan::routes::trial::TaskReport;
+pub use crate::plan::routes::task_report::Ports;
+use crate::plan::routes::task_report::TaskReport;
 use crate::plan::{self, Ids, Plan, Scope};
 use crate::routes::ProxyReport;
 pub use crate::routes::calls::table::proxy_table;

@@ -29,6 +29,7 @@ mod restic;
 mod restore;
 mod sandbox;
 mod snapshot;
+mod staged_dump;
 mod staging;
 mod standby;
 mod stream;
@@ -213,7 +214,7 @@ impl Backups {
         repository: &Repository<'_>,
         mut entry: wire::BackupEntry,
         max_pause: Duration,
-        dump: Option<&dump::Staged>,
+        dump: Option<&staged_dump::Staged>,
     ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let activity = repository.activity.clone();
         activity.enter("updating the staging copy");

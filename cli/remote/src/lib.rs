@@ -10,6 +10,9 @@ pub mod node;
 pub mod output;
 mod terminal;
 
+pub use commands::image::local::confirm;
+pub use commands::system::dial_stdio::connect as connect_stdio;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 

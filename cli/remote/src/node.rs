@@ -19,8 +19,6 @@ use skep_machine::daemon::DaemonArgs;
 use skep_proto::state_file::BackupError;
 use skep_proto::wire::{self, ContainerState};
 
-pub use crate::commands::image::local::confirm;
-pub use crate::commands::system::dial_stdio::connect as connect_stdio;
 pub use crate::endpoint::access::advice as access_advice;
 pub use crate::endpoint::ssh::GREETING;
 pub use crate::endpoint::sudo::{NEEDS_PASSWORD, NeedsPassword};

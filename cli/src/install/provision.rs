@@ -9,9 +9,10 @@ use std::process::Command;
 use anyhow::Context;
 use serde::Serialize;
 use skep_daemon::config::{self, DaemonArgs};
+use skep_remote::connect_stdio;
 use skep_remote::node::install::ProvisionCommand;
 use skep_remote::node::ports::{self, Port};
-use skep_remote::node::{GREETING, NeedsPassword, access_advice, connect_stdio};
+use skep_remote::node::{GREETING, NeedsPassword, access_advice};
 
 use super::report;
 use super::service::{self, Service};

@@ -8,8 +8,9 @@ use skep_client::Client;
 use skep_daemon::config::{DEFAULT_FILE, Settings};
 use skep_daemon::membership::Membership;
 use skep_daemon::teardown;
+use skep_remote::confirm;
 use skep_remote::node::install::UninstallArgs;
-use skep_remote::node::{confirm, running};
+use skep_remote::node::running;
 
 use super::service::{self, Service};
 use crate::output;

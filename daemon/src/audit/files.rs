@@ -33,18 +33,18 @@ const MAX_CALLER_LEN: usize = 100;
 pub(super) const SYNC_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Entry {
+pub(crate) struct Entry {
     /// Identifies the call.
     at_ns: u64,
-    pub(super) by: String,
+    pub(crate) by: String,
     action: String,
     object: String,
-    pub(super) result: Outcome,
+    pub(crate) result: Outcome,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(super) enum Outcome {
+pub(crate) enum Outcome {
     Accepted,
     Refused,
     Failed,
@@ -71,7 +71,7 @@ fn bounded(text: &str) -> String {
 }
 
 impl Entry {
-    pub(super) fn new(by: &str, action: &str, object: &str, result: Outcome) -> Self {
+    pub(crate) fn new(by: &str, action: &str, object: &str, result: Outcome) -> Self {
         // The last digits tell the calls of one microsecond apart.
         static SEQUENCE: AtomicU64 = AtomicU64::new(0);
         let at_ns = nanos(SystemTime::now()) / 1000 * 1000
@@ -87,7 +87,7 @@ impl Entry {
     }
 
     /// Sets the object to the names of the distinct `words`, and counts those that do not fit.
-    pub(super) fn with_words(
+    pub(crate) fn with_words(
         mut self,
         words: &[String],
         name_of: &dyn Fn(&str) -> Option<String>,

@@ -156,8 +156,8 @@ impl Node {
             anyhow::Ok((containers(&root, &running), sizes_of(&volumes)?))
         });
         let ((containers, container_bytes), (volumes, volume_bytes)) = walked.await??;
-        let (store, paths) = (self.store.clone(), crate::builds::paths(&self.config));
-        let cache = tokio::task::spawn_blocking(move || crate::builds::cache(&store, &paths));
+        let (store, paths) = (self.store.clone(), crate::node::builds::paths(&self.config));
+        let cache = tokio::task::spawn_blocking(move || crate::node::builds::cache(&store, &paths));
         let (build_cache, build_cache_entries) = cache.await?;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(wire::StoredAnswer {

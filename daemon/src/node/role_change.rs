@@ -180,7 +180,7 @@ impl Node {
         self.streams.open(active.worker.streams(), manager);
         *self.user_service.write() = manager.map(Manager::user_service);
         if let Some(manager) = manager {
-            routes = routes.add_service(manager.for_tokens(crate::builds::server(self)));
+            routes = routes.add_service(manager.for_tokens(crate::node::builds::server(self)));
             let watched = self
                 .clone()
                 .watch_manager(manager.fatal(), active.stop.clone());

@@ -21,7 +21,8 @@ use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
-use crate::audit::{AuditLog, audited};
+use crate::audit::AuditLog;
+use crate::audit_layer::audited;
 use crate::config::Settings;
 use crate::listener::NodeListener;
 use crate::membership::Membership;

@@ -8,6 +8,7 @@ mod protection;
 pub(crate) mod proxies;
 mod readings;
 pub(crate) mod sites;
+pub(crate) mod task_report;
 pub(crate) mod traefik;
 pub(crate) mod trial;
 pub(crate) mod validate;

@@ -8,6 +8,7 @@
 mod adopt;
 mod batch;
 mod canary;
+mod canary_slots;
 mod condition;
 mod conflicts;
 pub(super) mod conversion;
@@ -16,6 +17,7 @@ mod failure;
 mod fallback;
 mod first_batch;
 mod inherit;
+mod job_state;
 mod pre_update_job;
 mod prepare;
 pub(super) mod regression;
@@ -24,6 +26,7 @@ mod revoked;
 mod rollback_target;
 pub(super) mod rotation;
 mod start_order;
+mod tolerance;
 pub(crate) mod version;
 
 use std::collections::BTreeMap;
@@ -45,19 +48,20 @@ pub(super) use adopt::adopt;
 pub use canary::{CanaryError, aborted, promoted, with_canary};
 pub(crate) use condition::condition_after;
 pub(crate) use create::new_service;
-pub(super) use failure::{has_unnoticed_failure, too_many};
+pub(super) use failure::has_unnoticed_failure;
 pub(super) use fallback::{delays_drain, withdraw_unprepared};
 pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
 pub(super) use prepare::{is_prepared_beside, reserves_nothing};
 pub(crate) use revise::resumed_in;
 pub use revise::{
-    Author, RollbackError, earlier, first_revision, paused, resumed, reverted, revised,
-    rolled_back, stop_failed_tasks,
+    Author, first_revision, paused, resumed, reverted, revised, rolled_back, stop_failed_tasks,
 };
 pub use revoked::revoked;
+pub use rollback_target::{RollbackError, earlier};
 pub(super) use start_order::{
     given_up, is_on_hold, previous_template, target_revision, template_for,
 };
+pub(super) use tolerance::too_many;
 
 /// The tasks of a slot that are desired to run.
 struct SlotTasks {
@@ -140,7 +144,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     if errors.is_some() {
         failure::note_error_rate(&slots, &mut update);
     }
-    if (failure::too_many(&update) || errors.is_some())
+    if (tolerance::too_many(&update) || errors.is_some())
         && let Some(turned) =
             failure::stop(draft, service, &mut update, errors.or(found).as_deref())
     {
@@ -165,7 +169,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     };
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
-        canary::begins(&mut update);
+        canary_slots::begins(&mut update);
     } else if !(nowhere || waits) && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
@@ -355,7 +359,7 @@ fn finished(
         // A restart is not watched again when the attempt before it has passed.
         let passed = attempt::previous(&draft.state, task).is_some_and(|before| {
             attempt::monitored_time(&draft.state, before)
-                .is_some_and(|time| time >= failure::watched_for(update))
+                .is_some_and(|time| time >= tolerance::watched_for(update))
                 || attempt::succeeded(&draft.state, service, before)
         });
         let done = passed || task.status.state.ended() || update.failed.contains(&slot_tasks.slot);

@@ -4,31 +4,35 @@
 //! new spec against it, `writers` limits who writes to a copy, and `readers` sends those who read it to its writer.
 
 mod changes;
+mod conflict;
 mod home;
 mod placement;
 mod plugins;
 mod readers;
+mod wait;
 mod writers;
 
 use skep_proto::backup::is_bind;
 use skep_proto::option::VolumeLoss;
 use skep_proto::service::Service;
 use skep_proto::spec::{Mode, MountSource, TaskSpec};
-use skep_proto::task::{Slot, Task};
+use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{State, VolumeUser};
 
-pub use changes::{Conflict, check_new, check_update};
+pub use changes::{check_new, check_update};
 pub(crate) use changes::{empty_namesake, hidden_image_files, left_behind, obstacle, warnings};
+pub use conflict::Conflict;
 pub(crate) use home::Home;
 pub(super) use home::{has_record, node_of};
-pub(super) use placement::{Placement, Wait, place, unfit};
-pub(crate) use placement::{is_live, is_with_silent_node, waiting, waits_for};
+pub(crate) use placement::{is_with_silent_node, waiting, waits_for};
+pub(super) use placement::{place, unfit};
 pub(super) use plugins::lacks_driver;
 pub(crate) use plugins::{check_removal, uses_plugin};
 pub(super) use readers::stop_strays;
+pub(super) use wait::{Placement, Wait};
 pub(super) use writers::{end_second_writer, forbids_overlap};
 pub(crate) use writers::{is_sole, writer_on_each_node};
 
@@ -190,4 +194,9 @@ pub(crate) fn on_loss(state: &State, user: &VolumeUser, name: &str) -> Option<Vo
 /// Counts the pending tasks that wait for a volume.
 pub fn waiting_tasks(state: &State) -> usize {
     waiting(state).count()
+}
+
+/// Whether a task should run and has not ended.
+pub(crate) fn is_live(task: &Task) -> bool {
+    task.desired <= TaskState::Running && !task.status.state.ended()
 }

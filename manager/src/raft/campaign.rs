@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use super::election_timeout::RESPONSE_TIMEOUT;
 use super::members::{is_majority, target_of};
 use super::message::{Relayed, Wire};
-use super::timers::View;
 use super::transport::{Call, Lane, Target, Transport, TransportError};
 use super::types::{Membership, Types, Vote};
+use super::view::View;
 
 /// The voters that granted a pre-vote, each with the manager that relayed it, if one did.
 pub(super) type Supporters = BTreeMap<u64, Option<Target>>;

@@ -5,56 +5,22 @@
 //! leader probes the voters with pre-votes, which renew nothing, and it resumes as soon as a majority responds.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use openraft::raft::{VoteRequest, VoteResponse};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::election_timeout::RESPONSE_TIMEOUT;
+use super::gate::Silence;
 use super::members::{is_majority, target_of};
 use super::message::Wire;
-use super::timers::{Timers, View};
+use super::timers::Timers;
 use super::transport::{Call, Lane, Transport};
 use super::types::{Membership, Types, Vote};
-
-/// Decides which of a leader's append requests are sent.
-#[derive(Default)]
-pub(crate) struct Gate {
-    /// This manager's term. A heartbeat that waits for its response is repeated, and may outlive its own term.
-    term: AtomicU64,
-    silence: Mutex<Option<Silence>>,
-}
-
-/// A term whose leader has no majority, and the managers that it still sends to.
-struct Silence {
-    vote: Vote,
-    /// They lack entries. The leader votes for none of them until they have caught up.
-    behind: BTreeSet<u64>,
-    /// They have left the term. Their response to a heartbeat makes the leader step down.
-    ahead: BTreeSet<u64>,
-}
-
-impl Gate {
-    /// Holds back the requests of all earlier terms.
-    pub(super) fn enter_term(&self, term: u64) {
-        self.term.store(term, Ordering::Relaxed);
-    }
-
-    /// Whether the leader elected by `vote` may send an append request to the manager `to`.
-    pub(crate) fn allows(&self, vote: &Vote, to: u64, lane: Lane) -> bool {
-        match &*self.silence.lock() {
-            Some(silence) if silence.vote == *vote => {
-                silence.ahead.contains(&to) || (lane == Lane::Log && silence.behind.contains(&to))
-            }
-            _ => vote.leader_id.term >= self.term.load(Ordering::Relaxed),
-        }
-    }
-}
+use super::view::View;
 
 /// A voter's response to a probe.
 struct Response {

@@ -11,6 +11,8 @@ mod codec;
 mod compaction;
 mod disk;
 mod election_timeout;
+mod elections;
+mod gate;
 mod grpc;
 mod id_file;
 mod inbound;
@@ -38,6 +40,7 @@ mod timers;
 mod transport;
 mod types;
 mod vault;
+mod view;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

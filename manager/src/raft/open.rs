@@ -20,10 +20,10 @@ use super::machine::{Machine, Published, Replicated, blocking};
 use super::network::Factory;
 use super::sending::SnapshotTransfers;
 use super::snapshot::{CURRENT, SnapshotStore};
-use super::timers::{self, Timers};
+use super::timers::Timers;
 use super::transport::Transport;
 use super::vault::{Vault, VaultError};
-use super::{Consensus, Leadership, Parts, Threads, key_rotation, monitor};
+use super::{Consensus, Leadership, Parts, Threads, elections, key_rotation, monitor};
 
 /// Size limit for the retained entries, because an entry may have 1 MiB and every manager holds them in memory. It
 /// covers a manager that is away for 5 s at a write rate of 6 MiB per second.
@@ -227,7 +227,7 @@ impl<S: Replicated> Consensus<S> {
             watch::Sender::new(Leadership::default()),
             watch::Sender::new(None),
         );
-        let elections = timers::run(id, raft.clone(), timers.clone(), transport.clone());
+        let elections = elections::run(id, raft.clone(), timers.clone(), transport.clone());
         spawner.spawn(elections);
         let parts = Parts {
             id,

@@ -1,6 +1,7 @@
 //! The calls for routes: to the proxies, and to the CAs.
 
 mod acme;
+pub(crate) mod dns;
 mod issue;
 mod orders;
 mod renewal;
@@ -13,13 +14,13 @@ use std::sync::Arc;
 use skep_proto::ids::NodeId;
 use tokio::sync::{Mutex, watch};
 
-use super::dns::challenges::Challenges;
 use super::{ProxyReport, ProxyReports};
 use crate::plan::routes::dns::DnsReport;
 use crate::raft_store::RaftStore;
 use crate::routes::RouteIndex;
 use crate::state::{Entry, RouteOperation, State};
 use crate::streams::NodeChannels;
+use dns::challenges::Challenges;
 
 /// The name of the internal CA's key.
 pub(crate) const INTERNAL_CA: &str = "internal";

@@ -1,17 +1,15 @@
 //! Decides which proxies are kept up to date, and when an attempt to get a certificate starts. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::ids::ServiceId;
-use skep_proto::node::Node;
 use skep_proto::route::Issuer;
 use skep_proto::time::{ClusterTime, WallTime};
 
+use super::calls::dns::challenges;
 use super::certificates::{self, Order};
-use super::dns::challenges;
-use super::{Settings, served, visitors};
+use super::{Settings, served, synced_nodes, visitors};
 use crate::decision::{Call, CallId, Decisions, Observations, Output};
 use crate::plan::routes::dependencies;
 use crate::plan::routes::dns::lookup_interval;
@@ -70,11 +68,6 @@ struct Idle {
     until: Option<ClusterTime>,
     /// An ACME order is due, and waits until the proxies serve.
     awaits_proxies: bool,
-}
-
-/// The nodes that may have a proxy and can be called.
-pub(super) fn synced_nodes(state: &State) -> impl Iterator<Item = &Arc<Node>> {
-    state.nodes().filter(|node| !state.is_down(node.id))
 }
 
 pub(crate) fn decide(

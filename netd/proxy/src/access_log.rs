@@ -15,7 +15,6 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 
 use crate::body::{Cause, ResponseBody, UpgradedBy};
-use crate::table::Entry;
 
 /// How often the queue is emptied.
 pub(crate) const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
@@ -169,9 +168,9 @@ impl Pending {
         })
     }
 
-    pub fn note_route(&mut self, entry: &Entry) {
-        self.record.set(Text::Route, entry.url.as_bytes());
-        self.record.set(Text::Service, entry.service.as_bytes());
+    pub fn note_route(&mut self, url: &str, service: &str) {
+        self.record.set(Text::Route, url.as_bytes());
+        self.record.set(Text::Service, service.as_bytes());
     }
 
     pub fn note_response(&mut self, response: &Response<ResponseBody>) {

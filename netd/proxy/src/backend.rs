@@ -17,10 +17,9 @@ use parking_lot::Mutex;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio_util::sync::CancellationToken;
 
-use crate::body::RequestBody;
-use crate::context::BUFFER_BYTES;
 use crate::cookies::TaskKey;
 use crate::errors::Baseline;
+use crate::request_body::RequestBody;
 use crate::sample::Sample;
 use crate::socket::TaskSocket;
 
@@ -81,7 +80,7 @@ pub(crate) struct Balancer {
 impl Balancer {
     pub fn set_targets(&self, targets: Vec<Target>) {
         let mut baseline = self.baseline.lock();
-        baseline.update(&self.targets.load());
+        baseline.update((self.targets.load().iter()).map(|target| &target.backend.sample.errors));
         for target in &targets {
             target.backend.sample.errors.inherit(*baseline);
         }
@@ -440,6 +439,9 @@ impl Backend {
         })
     }
 }
+
+/// The limit of the head of a request or response, and of each buffer for a body.
+pub(crate) const BUFFER_BYTES: u32 = 64 << 10;
 
 #[cfg(test)]
 mod tests {

@@ -11,9 +11,6 @@ use tokio_util::task::TaskTracker;
 
 use crate::table::Table;
 
-/// The limit of the head of a request or response, and of each buffer for a body.
-pub(crate) const BUFFER_BYTES: u32 = 64 << 10;
-
 /// The limits of a proxy, and how it reaches tasks.
 #[derive(Clone, Debug)]
 pub struct Config {

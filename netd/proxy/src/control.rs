@@ -27,7 +27,7 @@ use crate::cookies::Sticky;
 use crate::options::Prepared;
 use crate::rate_limit::RateLimit;
 use crate::table::{Certificate, Entry, Table};
-use crate::{errors, forward_auth, metrics, server};
+use crate::{check, forward_auth, metrics, server};
 
 /// The size limit of a table: enough for tens of thousands of certificates.
 pub const MAX_MESSAGE_BYTES: usize = 256 << 20;
@@ -157,7 +157,7 @@ impl Proxy {
         let is_sampled = |backend: &Backend| sampled.contains(&backend.endpoint.task);
         let device = self.context.config.device.as_deref();
         for entry in self.entries.values() {
-            errors::check(
+            check::check(
                 &entry.route,
                 &entry.balancer.targets.load(),
                 is_sampled,

@@ -7,8 +7,9 @@ use http::{HeaderMap, HeaderName, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-use crate::body::{Activity, Cause, RequestBody, ResponseBody, respond};
+use crate::body::{Activity, Cause, ResponseBody, respond};
 use crate::context::Context;
+use crate::request_body::RequestBody;
 use crate::subrequest;
 use crate::table::Entry;
 

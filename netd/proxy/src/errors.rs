@@ -1,22 +1,12 @@
 //! Whether a task responds with errors, and whether the tasks before it did. An update fails if only the new ones do.
-//!
-//! A route may have no clients during an update, so the proxy also requests it itself.
 
-use std::future::poll_fn;
-use std::pin::Pin;
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU32};
-use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use http::header::{HOST, USER_AGENT};
-use http::{Request, StatusCode};
-use hyper::body::Body;
+use http::StatusCode;
 use parking_lot::Mutex;
-use skep_proto::route::Route;
-
-use crate::backend::{Backend, Target};
-use crate::body::RequestBody;
 
 /// How many responses count. They do not expire, so a route with few clients has a record too.
 const RECENT: u32 = 16;
@@ -25,9 +15,6 @@ const SAMPLED_INTERVAL: Duration = Duration::from_secs(1);
 /// The same for any other task. Its checks end after [`MAX_IDLE_CHECKS`], because it has started by then.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_IDLE_CHECKS: u32 = 30;
-const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-/// A page is read to its end, so that its server logs no broken connection. A stream is not.
-const MAX_FRAMES: usize = 64;
 
 /// What the earlier tasks of a route have failed.
 #[derive(Clone, Copy, Default)]
@@ -49,11 +36,11 @@ pub(crate) struct Summary {
 
 impl Baseline {
     /// Takes in the tasks that a route has had until now.
-    pub fn update(&mut self, targets: &[Target]) {
-        if targets.is_empty() {
+    pub fn update<'a>(&mut self, records: impl Iterator<Item = &'a ErrorRecord> + Clone) {
+        let records = || records.clone();
+        if records().next().is_none() {
             return;
         }
-        let records = || targets.iter().map(|target| &target.backend.sample.errors);
 
         let responses: u32 = records().map(ErrorRecord::responses).sum();
         let errors: u32 = records().map(ErrorRecord::errors).sum();
@@ -120,8 +107,10 @@ impl ErrorRecord {
 
     /// Like [`Self::check_status`], but a task that has responded to no check counts as timed out.
     fn check_result(&self) -> Option<u16> {
-        let timeout =
-            || (self.checks.lock().count > 0).then_some(StatusCode::GATEWAY_TIMEOUT.as_u16());
+        let timeout = || {
+            self.was_checked()
+                .then_some(StatusCode::GATEWAY_TIMEOUT.as_u16())
+        };
         self.check_status().or_else(timeout)
     }
 
@@ -139,7 +128,7 @@ impl ErrorRecord {
     }
 
     /// Returns whether a check is due, which the caller then has to end.
-    fn start_check(&self, is_sampled: bool) -> bool {
+    pub fn start_check(&self, is_sampled: bool) -> bool {
         if self.check_status().is_some_and(|status| status < 500) {
             return false;
         }
@@ -158,7 +147,17 @@ impl ErrorRecord {
         is_due
     }
 
-    fn note_check(&self, status: StatusCode) {
+    pub fn end_check(&self) {
+        let mut checks = self.checks.lock();
+        checks.is_running = false;
+        checks.ended = Some(Instant::now());
+    }
+
+    pub fn was_checked(&self) -> bool {
+        self.checks.lock().count > 0
+    }
+
+    pub fn note_check(&self, status: StatusCode) {
         let before = self.check_status.swap(status.as_u16(), Relaxed);
         if status.is_server_error() {
             self.note_error(status);
@@ -167,87 +166,6 @@ impl ErrorRecord {
             self.recent.store(0, Relaxed);
         }
     }
-}
-
-/// Requests a route from its sampled tasks, and from one of the others, whose response the next version is compared with.
-pub(crate) fn check(
-    route: &Route,
-    targets: &[Target],
-    is_sampled: impl Fn(&Backend) -> bool,
-    device: Option<&str>,
-) {
-    let open = targets.iter().filter(|target| {
-        target.backend.open_for().is_some() && !target.backend.is_fallback.load(Relaxed)
-    });
-    let was_checked = |target: &&Target| target.backend.sample.errors.checks.lock().count > 0;
-    let usual = open
-        .clone()
-        .find(was_checked)
-        .or_else(|| open.clone().next());
-
-    for target in open {
-        let is_sampled = is_sampled(&target.backend);
-        let is_wanted = is_sampled || usual.is_some_and(|usual| std::ptr::eq(usual, target));
-        if !is_wanted || !target.backend.sample.errors.start_check(is_sampled) {
-            continue;
-        }
-
-        let request = request(route, target);
-        let backend = Arc::clone(&target.backend);
-        let device = device.map(str::to_owned);
-        tokio::spawn(async move {
-            let sending = send(&backend, request, device.as_deref());
-            let _ = tokio::time::timeout(CHECK_TIMEOUT, sending).await;
-
-            let mut checks = backend.sample.errors.checks.lock();
-            checks.is_running = false;
-            checks.ended = Some(Instant::now());
-        });
-    }
-}
-
-fn request(route: &Route, target: &Target) -> Option<Request<RequestBody>> {
-    let host = route.host.replacen('*', "www", 1);
-    let scheme = if route.tls.is_some() { "https" } else { "http" };
-    let path = match route.prefix() {
-        prefix if target.strip || prefix.is_empty() => "/",
-        prefix => prefix,
-    };
-
-    let request = if target.backend.endpoint.h2c {
-        Request::get(format!("http://{host}{path}"))
-    } else {
-        Request::get(path).header(HOST, &host)
-    };
-    request
-        .header(USER_AGENT, "skep-check")
-        .header("x-forwarded-host", &host)
-        .header("x-forwarded-proto", scheme)
-        .body(RequestBody::default())
-        .ok()
-}
-
-async fn send(
-    backend: &Backend,
-    request: Option<Request<RequestBody>>,
-    device: Option<&str>,
-) -> Option<()> {
-    let request = request?;
-    let mut connection = backend.connect(device, false).await.ok()?;
-    let Ok(response) = connection.send(request).await else {
-        // A client would get this status.
-        backend.sample.errors.note_check(StatusCode::BAD_GATEWAY);
-        return None;
-    };
-    backend.sample.errors.note_check(response.status());
-
-    let mut body = response.into_body();
-    for _ in 0..MAX_FRAMES {
-        poll_fn(|context| Pin::new(&mut body).poll_frame(context))
-            .await?
-            .ok()?;
-    }
-    Some(())
 }
 
 #[cfg(test)]

@@ -15,13 +15,12 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::abandoned::Waiting;
 use crate::backend::{Backend, Connection, Lease};
-use crate::body::{
-    Activity, Cause, ClientError, Relayed, RequestBody, ResponseBody, UpgradedBy, respond,
-};
+use crate::body::{Activity, Cause, Relayed, ResponseBody, UpgradedBy, respond};
 use crate::context::Context;
 use crate::cookies::TaskKey;
 use crate::headers::{PREFIX, remove_hop_by_hop};
 use crate::path::{has_dot_segment, normalized};
+use crate::request_body::{ClientError, RequestBody};
 use crate::sample::{Fault, Watch};
 use crate::table::Entry;
 

@@ -11,10 +11,11 @@ use hyper::body::{Body, Incoming};
 use skep_proto::route::ForwardAuth;
 use tokio::time::timeout;
 
-use crate::body::{Activity, Cause, RequestBody, ResponseBody};
+use crate::body::{Activity, Cause, ResponseBody};
 use crate::context::Context;
 use crate::forward::Failure;
 use crate::headers::{FORWARDED_HOST, remove_spellings};
+use crate::request_body::RequestBody;
 use crate::subrequest;
 use crate::table::Entry;
 

@@ -62,7 +62,7 @@ impl Client {
             Ok(found) => {
                 let entry = &found.entry;
                 if let Some(log) = &mut log {
-                    log.note_route(entry);
+                    log.note_route(&entry.url, &entry.service);
                 }
                 let asked = Asked::of(
                     &entry.route,

@@ -19,7 +19,8 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
-use crate::context::{BUFFER_BYTES, Context};
+use crate::backend::BUFFER_BYTES;
+use crate::context::Context;
 use crate::headers::Peer;
 use crate::proxy_protocol;
 use crate::query::{BodyLength, Encoded};

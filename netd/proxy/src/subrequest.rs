@@ -8,9 +8,10 @@ use http::{HeaderMap, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use tokio::time::timeout;
 
-use crate::body::{Activity, RequestBody, ResponseBody};
+use crate::body::{Activity, ResponseBody};
 use crate::context::Context;
 use crate::forward::{exchange, relay};
+use crate::request_body::RequestBody;
 use crate::table::Entry;
 
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,8 +2,6 @@
 //!
 //! Pure.
 
-use std::collections::BTreeSet;
-
 use ipnet::Ipv6Net;
 
 use super::expressions::{
@@ -11,6 +9,7 @@ use super::expressions::{
     load, local, none_of, original, protocol, reply, rule,
 };
 use super::guard::{dropped, only_from, to_tunnel_port};
+use super::inputs::Ipv6Rules;
 use super::{IP, IP6, MANGLE, NAT_DESTINATION, NAT_SOURCE, NodeRules, TCP};
 use crate::nft::{Ct, Edit, Expr, Family, Header, Hook, Kind, Policy, Reg, Side, Table, Test};
 
@@ -22,38 +21,6 @@ const TCP_FLAGS_OFFSET: u32 = 13;
 const SYN: u8 = 0x02;
 /// After destination NAT, which gives the packets to published ports a destination that has a route.
 const AFTER_NAT: i32 = NAT_DESTINATION + 20;
-
-/// The inputs of the node's IPv6 rules.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct Ipv6Rules {
-    /// The container subnets that the node routes, with their devices.
-    pub subnets: Vec<(&'static str, Ipv6Net)>,
-    /// Set if the node forwards only container traffic.
-    pub restricted_forwarding: Option<OtherForwarding>,
-    /// Whether the node has no IPv4 default route.
-    pub is_only_version: bool,
-}
-
-/// What other programs forward on a node that was no router.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct OtherForwarding {
-    /// Their bridges.
-    pub bridges: BTreeSet<String>,
-    /// The devices with `force_forwarding`, which routed already.
-    pub forced: BTreeSet<String>,
-}
-
-impl Ipv6Rules {
-    /// Returns whether the containers behind this device of the node have IPv6 egress.
-    pub fn routes(&self, device: &str) -> bool {
-        self.subnets.iter().any(|(name, _)| *name == device)
-    }
-
-    /// Returns whether there are any rules.
-    pub(super) fn is_used(&self) -> bool {
-        !self.subnets.is_empty() || self.restricted_forwarding.is_some()
-    }
-}
 
 /// Returns the rules, for tables that have just been created.
 pub(super) fn egress(rules: &NodeRules) -> Vec<Edit> {

@@ -2,7 +2,6 @@
 //!
 //! Pure.
 
-use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use ipnet::Ipv4Net;
@@ -13,9 +12,9 @@ use super::expressions::{
     address, arrives_on, base, chain, device, differs, load, local, meta, recreate, reply, rule,
     verdict_map,
 };
+use super::inputs::NodeRules;
 use super::{
-    BalanceKey, BalanceTargets, IP, IP6, Ipv6Rules, NAT_DESTINATION, admission, guard, ipv6,
-    routing,
+    BalanceKey, BalanceTargets, IP, IP6, NAT_DESTINATION, admission, guard, ipv6, routing,
 };
 use crate::names::{EGRESS_BRIDGE, GATEWAY};
 use crate::nft::{Datum, Edit, Expr, Header, Hook, Key, Kind, Meta, Policy, Reg, Side, Test};
@@ -27,24 +26,6 @@ const ADDRESSED: &str = "addressed";
 const GATEWAYS: &str = "gateways";
 /// The chain that balances a published port.
 const PORTS: &str = "ports";
-
-/// The inputs of the node's rules.
-#[derive(Clone, Debug, PartialEq, Eq, Default)]
-pub struct NodeRules {
-    /// The egress subnet.
-    pub way_out: Option<Ipv4Net>,
-    /// The ingress subnet, while the node has a gateway on it.
-    pub ingress: Option<Ipv4Net>,
-    /// UDP port of the overlay tunnels; zero if the node has neither tunnels nor container traffic.
-    pub tunnels: u16,
-    /// Whether the tunnels use IPv6.
-    pub ipv6_underlay: bool,
-    /// Set if the node forwards only container traffic. Holds the bridges of other programs.
-    pub restricted_forwarding: Option<BTreeSet<String>>,
-    /// Whether the node has containers, and a firewall that decides about the clients of their ports.
-    pub has_firewall: bool,
-    pub ipv6: Ipv6Rules,
-}
 
 impl NodeRules {
     /// Returns the container subnets that the node routes, with their devices.

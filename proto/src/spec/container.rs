@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{CgroupOptions, HealthCheck, Mount, Namespaces};
+use super::{CgroupOptions, HealthCheck, Mount, MountSource, Namespaces, VolumeUse};
 use crate::ids::{ConfigId, SecretId};
 use crate::image::ImageRef;
 use crate::validate;
@@ -255,4 +255,44 @@ pub struct FileUse<I> {
     pub mode: u32,
     /// The initial revision; `None` until a manager has filled in the newest.
     pub revision: Option<u64>,
+}
+
+impl ContainerSpec {
+    /// Returns the writable named volumes whose data is on the node.
+    pub fn local_volumes(&self) -> impl Iterator<Item = (&str, &VolumeUse)> {
+        self.written_volumes()
+            .filter(|(_, volume)| volume.is_local())
+    }
+
+    /// Returns the named volumes that it writes to, with any driver.
+    pub fn written_volumes(&self) -> impl Iterator<Item = (&str, &VolumeUse)> {
+        self.mounts.iter().filter_map(|mount| match &mount.source {
+            MountSource::Volume(volume) if !mount.read_only => {
+                Some((volume.name.as_deref()?, volume))
+            }
+            _ => None,
+        })
+    }
+
+    /// Returns the directories of the node that it may write to, by a bind mount or through a volume that a stack declares.
+    pub fn written_directories(&self) -> impl Iterator<Item = &str> {
+        let volumes = self.written_volumes().map(|(_, volume)| volume);
+        let bound = volumes.filter(|volume| {
+            volume.binds_directory() && volume.labels.contains_key(super::STACK_LABEL)
+        });
+        self.written_paths()
+            .chain(bound.filter_map(|volume| Some(volume.options.get("device")?.as_str())))
+    }
+
+    /// Returns the [`Mount::data_path`] of each writable bind mount.
+    pub fn written_paths(&self) -> impl Iterator<Item = &str> {
+        let written = self.mounts.iter().filter(|mount| !mount.read_only);
+        written.filter_map(Mount::data_path)
+    }
+
+    /// Returns the [`Mount::data_source`] of each writable mount.
+    pub fn written_sources(&self) -> impl Iterator<Item = &str> {
+        let written = self.mounts.iter().filter(|mount| !mount.read_only);
+        written.filter_map(Mount::data_source)
+    }
 }

@@ -5,7 +5,8 @@ use std::cmp::Ordering;
 use serde_json::Value;
 
 use super::printf::printf;
-use super::{Dialect, LookupFn, number};
+use super::value::{fits, kind, shown};
+use super::{Dialect, LookupFn};
 use crate::suggest::similar_names;
 
 /// All function names, also used for suggestions.
@@ -19,9 +20,6 @@ const LOOKUP_FUNCTIONS: [&str; 3] = ["config", "env", "secret"];
 
 /// Bytes that a list element needs in addition to its text.
 const ELEMENT_OVERHEAD: usize = 32;
-
-/// Maximum length of a function's result: larger than any secret, config or output line.
-const MAX_OUTPUT: usize = 16 << 20;
 
 /// Returns whether the function exists in `dialect`.
 pub(super) fn known(name: &str, dialect: Dialect) -> bool {
@@ -44,26 +42,6 @@ pub(super) fn unknown(name: &str, dialect: Dialect) -> String {
     )
 }
 
-/// Checks that `parts` pieces of `piece` bytes each stay within the size limit.
-pub(super) fn fits(parts: usize, piece: usize) -> Result<(), String> {
-    match parts.checked_mul(piece) {
-        Some(bytes) if bytes <= MAX_OUTPUT => Ok(()),
-        _ => Err(format!("the result would exceed {} MiB", MAX_OUTPUT >> 20)),
-    }
-}
-
-/// Returns the type of a value, for error messages.
-pub(super) fn kind(value: &Value) -> &'static str {
-    match value {
-        Value::Null => "nothing",
-        Value::Bool(_) => "a boolean",
-        Value::Number(_) => "a number",
-        Value::String(_) => "a string",
-        Value::Array(_) => "a list",
-        Value::Object(_) => "a map",
-    }
-}
-
 /// Whether a value counts as true: it is not empty and not zero.
 pub(super) fn truth(value: &Value) -> bool {
     match value {
@@ -73,27 +51,6 @@ pub(super) fn truth(value: &Value) -> bool {
         Value::String(text) => !text.is_empty(),
         Value::Array(items) => !items.is_empty(),
         Value::Object(fields) => !fields.is_empty(),
-    }
-}
-
-/// Formats a value as Go prints it.
-pub(super) fn shown(value: &Value) -> String {
-    match value {
-        Value::Null => "<no value>".to_owned(),
-        Value::Bool(value) => value.to_string(),
-        Value::Number(number) => number::show(number),
-        Value::String(text) => text.clone(),
-        Value::Array(items) => {
-            let items: Vec<String> = items.iter().map(shown).collect();
-            format!("[{}]", items.join(" "))
-        }
-        Value::Object(fields) => {
-            let fields: Vec<String> = fields
-                .iter()
-                .map(|(key, value)| format!("{key}:{}", shown(value)))
-                .collect();
-            format!("map[{}]", fields.join(" "))
-        }
     }
 }
 

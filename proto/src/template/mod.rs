@@ -13,6 +13,7 @@ mod printf;
 mod run;
 #[cfg(test)]
 mod tests;
+mod value;
 
 use std::fmt;
 

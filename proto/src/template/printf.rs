@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::functions::{fits, kind, shown};
+use super::value::{fits, kind, shown};
 
 /// `%s %v %q %d %t %x %X %c %f %e %g %%` with `-`, `0`, `+`, a width and a precision.
 pub(super) fn printf(arguments: &[Value]) -> Result<Value, String> {

@@ -2,9 +2,10 @@
 
 use serde_json::{Map, Value};
 
-use super::functions::{self, shown, truth};
+use super::functions::{self, truth};
 use super::parse::{Base, Node, Operand, Pipeline, Target};
-use super::{Dialect, LABEL, LookupFn, OffsetError};
+use super::value::shown;
+use super::{Dialect, LABEL, LookupFn, OffsetError, value};
 use crate::suggest::similar_names;
 
 /// Maps with user-defined keys, in which a missing key is not an error.
@@ -192,7 +193,7 @@ impl Runner<'_> {
                 .map(|(key, value)| (key.into(), value))
                 .collect(),
             other => {
-                let what = functions::kind(&other);
+                let what = value::kind(&other);
                 return Err(OffsetError::new(
                     over.at,
                     format!("range over {what}: expected a list or a map"),
@@ -415,7 +416,7 @@ pub(super) fn lookup<'v>(
     let mut before: Option<&str> = None;
     for field in fields {
         let Value::Object(there) = value else {
-            let what = functions::kind(value);
+            let what = value::kind(value);
             return Err(OffsetError::new(
                 at,
                 format!("cannot take .{field} of {what}"),

@@ -39,7 +39,7 @@ fn fields_are_taken_by_name() {
     check("{{(.Spec).Name}}", "web");
     check(
         "{{$.Name}} {{.}}x",
-        &format!("web {}x", functions::shown(&dot())),
+        &format!("web {}x", value::shown(&dot())),
     );
     check(
         "{{.Ports}} {{.Ratio}} {{.Up}} {{.Labels}}",

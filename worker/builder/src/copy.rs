@@ -163,7 +163,7 @@ pub fn copy(
             }
             Input::Git(repository) => {
                 job.check_host_network()?;
-                let checkout = repository.check_out_for(job)?;
+                let checkout = repository.check_out_for(&job.scratch(), &job.waiter)?;
                 let root = View(vec![checkout.path().to_owned()]).root();
                 items.push(tree(root, Some((0, 0)), None));
                 checkouts.push(checkout);

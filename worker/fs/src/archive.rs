@@ -24,6 +24,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, Dev, Mode, Stat};
 use rustix::io::Errno;
 
+use crate::system::MAX_LINKS;
 use crate::{error_at as at, system};
 pub use entry::Entry;
 use ids::Ids;
@@ -33,12 +34,8 @@ pub use tar::EntryType;
 pub use unpack::Owners;
 pub use writer::{Format, Writer};
 
-/// Links that one path may pass, as in the kernel.
-pub(crate) const MAX_LINKS: usize = 40;
 /// The one extended attribute that is copied, as in Docker.
 const CAPABILITY: &[u8] = b"security.capability";
-/// Headers and content take whole blocks of this size.
-pub(crate) const BLOCK: usize = 512;
 /// Maximum size of an entry's extension headers: paths and extended attributes.
 const MAX_EXTENSION: usize = 1 << 20;
 /// Bytes of a file that are copied at a time.

@@ -10,12 +10,9 @@ use rustix::fs::{self, AtFlags, FileType, Mode, OFlags, XattrFlags};
 
 use crate::attributes::{Attributes, Unsupported};
 use crate::system;
+pub use crate::system::DIRECTORY;
 use crate::walk::{Node, by_descriptor};
 
-/// Opens a directory, and not a link to one.
-pub const DIRECTORY: OFlags = OFlags::DIRECTORY
-    .union(OFlags::NOFOLLOW)
-    .union(OFlags::CLOEXEC);
 /// The mode of an entry until it has its owner.
 const PRIVATE: Mode = Mode::RUSR.union(Mode::WUSR);
 

@@ -6,8 +6,6 @@ use std::io::{self, Read};
 use rustix::fs::SeekFrom;
 use rustix::io::Errno;
 
-use crate::archive::BLOCK;
-
 /// Copies the `size` bytes of a file into an empty one, with the same holes.
 ///
 /// # Errors
@@ -51,6 +49,9 @@ pub(crate) fn segments(file: &File, size: u64, max: usize) -> io::Result<Vec<(u6
         }
     }
 }
+
+/// Headers and content take whole blocks of this size.
+pub(crate) const BLOCK: usize = 512;
 
 #[cfg(test)]
 mod tests {

@@ -12,8 +12,8 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dev, Dir, Mode, OFlags, fstat, unlinkat};
 use rustix::io::Errno;
 
-use crate::create::DIRECTORY;
 use crate::system;
+use crate::system::DIRECTORY;
 
 /// A directory between the top of the tree and the one that is open.
 struct Level {

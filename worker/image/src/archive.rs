@@ -2,6 +2,9 @@
 //!
 //! A sandboxed child process extracts the archive; this module only hashes its files and links them into the store.
 
+mod docker;
+mod layout;
+
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -19,7 +22,6 @@ use super::files::{self, Scratch};
 use super::manifest::{LayerPart, Manifest, Part};
 use super::store::Store;
 use super::unpack::{Kind, Limits, Unpacking, Window};
-use super::{docker, layout};
 use skep_fs::disk_space::HumanBytes;
 
 /// Number of layers unpacked in parallel.

@@ -33,7 +33,6 @@ mod decompress;
 #[cfg(feature = "store")]
 mod describe;
 #[cfg(feature = "store")]
-mod docker;
 #[cfg(feature = "store")]
 mod error;
 #[cfg(feature = "store")]
@@ -55,7 +54,6 @@ mod layer;
 #[cfg(feature = "store")]
 mod layer_cache;
 #[cfg(feature = "store")]
-mod layout;
 #[cfg(feature = "store")]
 mod manifest;
 #[cfg(feature = "store")]

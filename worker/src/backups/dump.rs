@@ -1,6 +1,5 @@
 //! Runs the commands that dump a database and load it again, in the container of a task.
 
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::staged_dump::Staged;
 use super::stream::{CHUNK, Consumer, MAX_PRODUCER_SILENCE, Producer, Verdict};
 use super::{
     BackupError, Backups, Repository, blocking, check_space, create_private, listeners, origin,
@@ -127,23 +127,7 @@ fn no_pipe() -> BackupError {
     BackupError::Failed("the command has no pipes".to_owned())
 }
 
-/// The output of a dump command, on disk until it is saved with the files of the other sources.
-pub(super) struct Staged {
-    directory: PathBuf,
-    pub(super) tag: Option<&'static str>,
-}
-
-impl Drop for Staged {
-    fn drop(&mut self) {
-        skep_fs::cleanup::start(vec![self.directory.clone()], skep_fs::tree::remove);
-    }
-}
-
 impl Staged {
-    pub(super) fn file(&self) -> PathBuf {
-        self.directory.join(snapshot::DUMP_FILE)
-    }
-
     async fn write(&self, mut producer: Producer) -> Result<(), BackupError> {
         let path = self.file();
         let failed = |error| BackupError::files("write", &path, &error);

@@ -274,7 +274,7 @@ impl<'a> Repository<'a> {
         &self,
         entry: &wire::BackupEntry,
         directories: &Directories,
-        dump: Option<&super::dump::Staged>,
+        dump: Option<&super::staged_dump::Staged>,
     ) -> Result<wire::SaveSnapshotResponse, BackupError> {
         let mut job = Job::default();
         if let Some(dump) = dump {

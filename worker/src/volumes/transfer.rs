@@ -13,6 +13,7 @@ mod backup;
 #[cfg(test)]
 mod backup_tests;
 pub(crate) mod blocks;
+mod file_times;
 pub(crate) mod hashes;
 mod lease;
 pub(crate) mod mirror;

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::client::Client;
-use super::service::container::{read_entries, with_value};
+use super::environment::{read_entries, with_value};
 use crate::output;
 use crate::terminal::{self, RawMode};
 use args::ExecArgs;

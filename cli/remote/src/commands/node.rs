@@ -16,11 +16,10 @@ use skep_proto::wire;
 use super::client::Client;
 use super::node_lookup::{get, reference};
 use super::objects::{for_each, labels};
-use super::rows::NodeRow;
+use super::rows::{NodeRow, capital};
 use super::swarm::args::{NodePsArgs, NodeRequest, NodeRmArgs, NodeUpdateArgs, RoleArg};
-use super::task::capital;
 use super::volume::cluster;
-use super::{docker, task};
+use super::{docker, task_list};
 use crate::args::objects::{InspectArgs, ListArgs};
 use crate::output::{self, Column, ListLayout};
 
@@ -148,7 +147,7 @@ async fn ps(client: &Client, args: NodePsArgs) -> anyhow::Result<ExitCode> {
     for text in &args.nodes {
         nodes.push(reference(client, text).await?);
     }
-    task::list(
+    task_list::list(
         client,
         wire::ListTasksRequest {
             nodes,

@@ -393,3 +393,11 @@ pub(crate) fn wall_time() -> WallTime {
     let millis = jiff::Timestamp::now().as_millisecond();
     WallTime::from_unix_millis(u64::try_from(millis).unwrap_or_default())
 }
+
+/// Capitalizes a word for a list.
+pub(crate) fn capital(word: &str) -> String {
+    let mut letters = word.chars();
+    letters.next().map_or_else(String::new, |first| {
+        first.to_uppercase().chain(letters).collect()
+    })
+}

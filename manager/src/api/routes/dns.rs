@@ -9,7 +9,7 @@ use tonic::Status;
 use super::{Control, POLL_INTERVAL, Settings};
 use crate::api::require;
 use crate::plan::routes::dns::{CallResult, lack_of_addresses};
-use crate::routes::dns::provider::{Provider, put_credentials, stored_credentials};
+use crate::routes::calls::dns::provider::{Provider, put_credentials, stored_credentials};
 use crate::routes::served;
 use crate::state::routes::dns::DnsSettings;
 use crate::state::{Change, State};

@@ -12,7 +12,7 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
-use super::trial::TaskReport;
+use super::task_report::TaskReport;
 use super::{ingress_address, traefik};
 use crate::state::State;
 

@@ -4,8 +4,6 @@
 
 mod certificates;
 mod entrypoints;
-mod error_page;
-mod headers;
 mod middleware;
 mod rule;
 mod sticky;

@@ -13,6 +13,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::unit;
 
 use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
+use super::task_report::Ports;
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::plan::data;
 use crate::state::State;
@@ -28,33 +29,6 @@ const MIN_UNANSWERED: u64 = 3;
 const WATCHED_TASKS: usize = 16;
 /// A proxy has connected to a task that listens, and has reported that, within this time.
 const REPORT_DELAY: Duration = Duration::from_millis(500);
-
-/// What a proxy knows of a sampled task, besides the numbers of its requests and errors.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct TaskReport {
-    pub(crate) ports: Ports,
-    /// The errors that are no response with 5xx, by their cause.
-    pub(crate) refused: u64,
-    pub(crate) reset: u64,
-    pub(crate) unanswered: u64,
-    /// The requests that still wait for their response.
-    pub(crate) pending: u64,
-    pub(crate) responses: errors::Responses,
-}
-
-/// Whether a task has accepted a connection on each port of its routes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ports {
-    /// It has, so long ago.
-    Open(Duration),
-    /// It has not.
-    Closed {
-        /// One of the ports.
-        port: u16,
-        /// For how long the proxy has tried.
-        probed_for: Duration,
-    },
-}
 
 /// How far a new task is.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -6,8 +6,9 @@
 use std::collections::BTreeSet;
 
 use skep_proto::service::{Service, Update, UpdateState};
-use skep_proto::task::{Slot, TaskState};
+use skep_proto::task::Slot;
 
+use super::canary_slots::new_slots;
 use super::revise::{self, Author};
 use super::start_order::keep_before;
 use crate::plan::summary::service_summary;
@@ -165,36 +166,6 @@ pub(super) fn remaining_slots(state: &State, service: &Service, update: &Update)
     let mut taken: BTreeSet<Slot> = new_slots(state, service).collect();
     taken.extend(&update.replacing);
     first.saturating_sub(taken.len())
-}
-
-/// Whether a slot that had the new spec gets it again. While its node was drained, other slots may have taken its place
-/// in the canary.
-pub(super) fn is_still_canary(state: &State, service: &Service, slot: Slot) -> bool {
-    let Some(update) = service.unfinished() else {
-        return true;
-    };
-    let Some(first) = update.canary_of() else {
-        return true;
-    };
-    let mut others: BTreeSet<Slot> = new_slots(state, service).collect();
-    others.extend(&update.replacing);
-    others.remove(&slot);
-    others.len() < usize::try_from(first).unwrap_or(usize::MAX)
-}
-
-fn new_slots<'a>(state: &'a State, service: &'a Service) -> impl Iterator<Item = Slot> + 'a {
-    let tasks = state.tasks_of(service.id);
-    let new = tasks
-        .filter(|task| task.desired <= TaskState::Running && task.template == service.template);
-    new.map(|task| task.slot)
-}
-
-/// Resumes a holding canary that has something new to prove: it starts on another slot, or has another port.
-pub(super) fn begins(update: &mut Update) {
-    if update.state == UpdateState::Canary {
-        update.state = UpdateState::Updating;
-        "update in progress".clone_into(&mut update.message);
-    }
 }
 
 /// Holds the update once the canary tasks have the new spec and have been monitored.

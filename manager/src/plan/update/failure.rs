@@ -10,6 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::revise::{self, Author};
+use super::tolerance::watched_for;
 use super::{Reversal, SlotTasks, conversion, regression, revoked, rotation};
 use crate::plan::attempt;
 use crate::plan::draft::Draft;
@@ -102,12 +103,6 @@ fn failed(
     })
 }
 
-/// How long a new task is watched. The update waits out the delay for it, so a crash within the delay counts too, as in
-/// Swarm.
-pub(super) fn watched_for(update: &Update) -> Duration {
-    update.config.monitor.max(update.config.delay)
-}
-
 /// Whether a task could not start, or crashed or exited against its policy while it was watched. One that failed without
 /// an exit code was lost with its machine.
 fn ended_while_watched(state: &State, service: &Service, task: &Task, update: &Update) -> bool {
@@ -190,22 +185,6 @@ pub(super) fn first_end(state: &State, service: &Service, slot: Slot) -> Cluster
         .filter(|task| complete && Some(task.created) >= since);
     let ends = attempts.filter_map(|task| state.times(task.id).ended);
     ends.min().unwrap_or(ClusterTime::ZERO)
-}
-
-/// Whether the failures exceed the maximum failure ratio.
-pub(in crate::plan) fn too_many(update: &Update) -> bool {
-    exceeds_ratio(update, update.failed.len())
-}
-
-/// Whether so many failed slots exceed the maximum failure ratio.
-pub(super) fn exceeds_ratio(update: &Update, failed: usize) -> bool {
-    // For a canary, the ratio applies to the canary slots only.
-    let of = update
-        .canary_of()
-        .map_or(update.total, |first| first.min(update.total));
-    let failed = u64::try_from(failed).unwrap_or(u64::MAX);
-    let may = u64::from(update.config.max_failure_millionths).saturating_mul(u64::from(of.max(1)));
-    failed.saturating_mul(1_000_000) > may
 }
 
 /// Pauses or rolls back a failed update. Returns `None` if its failure action is to continue.

@@ -3,18 +3,15 @@
 //! The job is a separate service, committed in the same entry as the update that waits for it. So a new leader keeps
 //! waiting, and users see the job's task, error and logs like those of any other service.
 
-use skep_proto::ids::ServiceId;
 use skep_proto::image::ImageRef;
 use skep_proto::service::{PreUpdateJob, Service, Update};
 use skep_proto::spec::{ContainerSpec, Mode, ServiceSpec, TaskSpec};
 
-use super::Reversal;
-use super::failure;
+use super::job_state::{JobState, job_state};
 use super::revise::{Author, resumed, revised};
 use super::start_order::keep_before;
-use crate::plan::attempt;
+use super::{Reversal, failure};
 use crate::plan::draft::Draft;
-use crate::plan::summary::service_summary;
 use crate::state::State;
 
 /// Why a job cannot run before an update.
@@ -110,32 +107,6 @@ pub fn stuck(state: &State, service: &Service) -> bool {
     job.is_some_and(|job| matches!(job_state(state, job), JobState::Failed(_)))
 }
 
-/// Returns the pre-update job that an update inherits from the previous one, and whether it waits for it.
-///
-/// A change requested while the job runs builds on the job's result. After a failure, it waits if it has the version
-/// that `held` holds back, or if it `retries` a version that never ran.
-pub(super) fn inherited_job(
-    state: &State,
-    old: &Service,
-    held: Option<&Update>,
-    retries: bool,
-) -> Option<PreUpdateJob> {
-    let before = old.update.as_ref()?.before?;
-    let was_awaited = old.unfinished().and_then(Update::waits_for).is_some();
-    let exists = state
-        .service(before.job)
-        .is_some_and(|job| job.removed.is_none());
-    let waits = match job_state(state, before.job) {
-        JobState::Done => false,
-        JobState::Runs => was_awaited || retries,
-        JobState::Failed(_) => was_awaited && held.is_some() || retries && exists,
-    };
-    Some(PreUpdateJob {
-        done: !waits,
-        ..before
-    })
-}
-
 /// Holds an update while its job runs, and stops it if the job failed. Returns `None` if the update can proceed.
 pub(super) fn holds(
     draft: &mut Draft<'_>,
@@ -152,37 +123,4 @@ pub(super) fn holds(
             None
         }
     }
-}
-
-/// The state of a pre-update job.
-enum JobState {
-    Runs,
-    Done,
-    /// It failed for this reason.
-    Failed(String),
-}
-
-fn job_state(state: &State, job: ServiceId) -> JobState {
-    let there = state.service(job).filter(|job| job.removed.is_none());
-    let Some(job) = there else {
-        let why = "the pre-update job was removed; repeat the update with --before-update";
-        return JobState::Failed(why.to_owned());
-    };
-    if matches!(job.spec.mode, Mode::ReplicatedJob { total: 0, .. }) {
-        return JobState::Failed(format!(
-            "job {} was scaled to 0 before it had succeeded",
-            job.spec.name
-        ));
-    }
-    let summary = service_summary(state, job);
-    if !summary.converged {
-        return JobState::Runs;
-    }
-    summary.given_up.first().map_or(JobState::Done, |task| {
-        JobState::Failed(format!(
-            "job {0} {1}; on a manager, skep service logs {0} shows its output",
-            job.spec.name,
-            attempt::end_of(task)
-        ))
-    })
 }

@@ -14,7 +14,7 @@ use skep_proto::spec::{
 };
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::{SlotTasks, failure};
+use super::{SlotTasks, tolerance};
 use crate::plan::draft::Draft;
 use crate::plan::{PullProgress, SessionState, filter, volumes};
 use crate::state::Change;
@@ -136,7 +136,7 @@ pub(super) fn pending_pull(
 /// Whether one more failure ends the update. If it is tolerated instead, the slot is to get the new spec regardless.
 pub(super) fn a_failure_stops(update: &Update) -> bool {
     update.config.failure_action != FailureAction::Continue
-        && failure::exceeds_ratio(update, update.failed.len().saturating_add(1))
+        && tolerance::exceeds_ratio(update, update.failed.len().saturating_add(1))
 }
 
 /// Whether a node that can get the new task may have to fetch its image.

@@ -9,7 +9,7 @@ use skep_proto::node::Node;
 use skep_proto::service::{Service, Update};
 use skep_proto::task::{Task, TaskState};
 
-use super::failure;
+use super::tolerance;
 use crate::plan::draft::Draft;
 use crate::plan::routes::proxies::LISTEN_ADVICE;
 use crate::plan::routes::trial::MONITOR_ADVICE;
@@ -81,7 +81,7 @@ pub(super) fn failure(
             ),
         ),
         Regression::Ports(wait) => {
-            let limit = wait.limit.max(failure::watched_for(update));
+            let limit = wait.limit.max(tolerance::watched_for(update));
             let reason = if wait.ports == PortState::Stuck {
                 format!(
                     "leaves the connections to its published ports waiting after {limit:?}; {MONITOR_ADVICE}"

@@ -11,8 +11,8 @@ use skep_proto::spec::{FailureAction, ServiceSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::rollback_target::{passed_over, served};
-use super::{canary, conflicts, inherit, pre_update_job, start_order, version};
+use super::rollback_target::{RollbackError, earlier, passed_over, served};
+use super::{canary_slots, conflicts, inherit, job_state, start_order, version};
 use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
@@ -32,45 +32,6 @@ pub struct Author {
     pub why: String,
     /// The time on the manager that handled the request.
     pub at: WallTime,
-}
-
-/// Why a service cannot be rolled back.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum RollbackError {
-    /// There is no earlier revision.
-    #[error(
-        "service \"{service}\" has had no other version before revision {current}: there is nothing to roll back to"
-    )]
-    NoneBefore {
-        /// Name of the service.
-        service: String,
-        /// The current revision.
-        current: u64,
-    },
-    /// The revision before did not run, and no other version that did is left to go to.
-    #[error(
-        "revision {failed} of service \"{service}\" failed or never ran, so a rollback does not return to it; choose a \
-         revision from: skep rollout history {service}, then: skep service rollback --to REVISION {service}"
-    )]
-    Abandoned {
-        /// Name of the service.
-        service: String,
-        /// The revision before the one in force.
-        failed: u64,
-    },
-    /// The revision is not in the history.
-    #[error(
-        "revision {wanted} of service \"{service}\" is not kept (available: {kept}); list them with: skep rollout \
-         history {service}"
-    )]
-    NotKept {
-        /// Name of the service.
-        service: String,
-        /// The requested revision.
-        wanted: u64,
-        /// The numbers of the revisions in the history.
-        kept: String,
-    },
 }
 
 /// Returns the first revision of a service.
@@ -170,37 +131,6 @@ fn add_note(reason: &mut String, note: &str) {
         reason.push_str("; ");
     }
     reason.push_str(note);
-}
-
-/// The revision that a rollback takes up: `to`, or the last one that ran.
-///
-/// # Errors
-/// When that is not kept.
-pub fn earlier(service: &Service, to: Option<u64>) -> Result<&Revision, RollbackError> {
-    let name = || service.spec.name.clone();
-    if let Some(wanted) = to {
-        return service.kept(wanted).ok_or_else(|| {
-            let kept = service.history.iter().map(|it| it.number.to_string());
-            RollbackError::NotKept {
-                service: name(),
-                wanted,
-                kept: kept.collect::<Vec<_>>().join(", "),
-            }
-        });
-    }
-    service.rollback_target().ok_or_else(|| {
-        let mut before = service.history.iter().rev();
-        match before.find(|it| it.number < service.revision && it.spec != service.spec) {
-            Some(failed) => RollbackError::Abandoned {
-                service: name(),
-                failed: failed.number,
-            },
-            None => RollbackError::NoneBefore {
-                service: name(),
-                current: service.revision,
-            },
-        }
-    })
 }
 
 /// Builds the automatic rollback of an update: its changes are reverted, and later changes (such as the replica count)
@@ -323,7 +253,7 @@ fn follow(
         new.update = (!job).then(|| Update {
             from,
             canary: held.and_then(Update::canary_of),
-            before: pre_update_job::inherited_job(state, old, held, direction == Direction::Retry),
+            before: job_state::inherited_job(state, old, held, direction == Direction::Retry),
             ..begin(state, old, &new, author.at, direction)
         });
         start_order::keep_before(&mut new);
@@ -376,7 +306,7 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
             update.failed.clear();
         }
         // A canary is not ready until it accepts connections there.
-        canary::begins(update);
+        canary_slots::begins(update);
     }
 }
 

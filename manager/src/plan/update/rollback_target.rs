@@ -6,7 +6,7 @@ use skep_proto::service::{Revision, Service, Update};
 use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
 
-use super::failure;
+use super::tolerance;
 use crate::plan::attempt;
 use crate::plan::orchestrate::{Claim, claim};
 use crate::plan::routes::is_routed;
@@ -25,7 +25,7 @@ pub(super) fn served(state: &State, service: &Service) -> bool {
     }
     match &service.update {
         Some(update) if update.state.rolls_back() && update.failed.is_empty() => true,
-        Some(update) if !update.state.finished() || failure::too_many(update) => {
+        Some(update) if !update.state.finished() || tolerance::too_many(update) => {
             took_over(state, service, update)
         }
         _ => !never_worked(state, service),
@@ -103,4 +103,74 @@ fn never_worked(state: &State, service: &Service) -> bool {
         .tasks_of(service.id)
         .filter(|it| it.template == service.template);
     wanted(state, service).any(fails) && !own.any(worked)
+}
+
+/// Why a service cannot be rolled back.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RollbackError {
+    /// There is no earlier revision.
+    #[error(
+        "service \"{service}\" has had no other version before revision {current}: there is nothing to roll back to"
+    )]
+    NoneBefore {
+        /// Name of the service.
+        service: String,
+        /// The current revision.
+        current: u64,
+    },
+    /// The revision before did not run, and no other version that did is left to go to.
+    #[error(
+        "revision {failed} of service \"{service}\" failed or never ran, so a rollback does not return to it; choose a \
+         revision from: skep rollout history {service}, then: skep service rollback --to REVISION {service}"
+    )]
+    Abandoned {
+        /// Name of the service.
+        service: String,
+        /// The revision before the one in force.
+        failed: u64,
+    },
+    /// The revision is not in the history.
+    #[error(
+        "revision {wanted} of service \"{service}\" is not kept (available: {kept}); list them with: skep rollout \
+         history {service}"
+    )]
+    NotKept {
+        /// Name of the service.
+        service: String,
+        /// The requested revision.
+        wanted: u64,
+        /// The numbers of the revisions in the history.
+        kept: String,
+    },
+}
+
+/// The revision that a rollback takes up: `to`, or the last one that ran.
+///
+/// # Errors
+/// When that is not kept.
+pub fn earlier(service: &Service, to: Option<u64>) -> Result<&Revision, RollbackError> {
+    let name = || service.spec.name.clone();
+    if let Some(wanted) = to {
+        return service.kept(wanted).ok_or_else(|| {
+            let kept = service.history.iter().map(|it| it.number.to_string());
+            RollbackError::NotKept {
+                service: name(),
+                wanted,
+                kept: kept.collect::<Vec<_>>().join(", "),
+            }
+        });
+    }
+    service.rollback_target().ok_or_else(|| {
+        let mut before = service.history.iter().rev();
+        match before.find(|it| it.number < service.revision && it.spec != service.spec) {
+            Some(failed) => RollbackError::Abandoned {
+                service: name(),
+                failed: failed.number,
+            },
+            None => RollbackError::NoneBefore {
+                service: name(),
+                current: service.revision,
+            },
+        }
+    })
 }

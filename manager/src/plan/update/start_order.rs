@@ -13,7 +13,7 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{canary, first_batch, regression};
+use super::{canary_slots, first_batch, regression};
 use crate::plan::draft::{Draft, SlotFilter};
 use crate::plan::routes::is_routed;
 use crate::plan::routes::trial::{self, Trial};
@@ -286,7 +286,7 @@ pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot
         });
     match (last.map(|task| task.template), before) {
         (Some(last), Some(before)) if last == service.template => {
-            match canary::is_still_canary(state, service, slot) {
+            match canary_slots::is_still_canary(state, service, slot) {
                 true => last,
                 false => before,
             }

@@ -10,7 +10,7 @@ use skep_proto::service::{Revision, Service};
 use skep_proto::spec::{PLATFORM_LABEL, STACK_IMAGE_LABEL, ServiceSpec, TaskSpec};
 
 use super::inherit;
-use super::revise::{RollbackError, earlier};
+use super::rollback_target::{RollbackError, earlier};
 use crate::state::routes::collide;
 use crate::state::{State, pins};
 

@@ -11,63 +11,18 @@ use skep_proto::spec::{Mode, MountSource, TaskSpec};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
+use super::conflict::Conflict;
 use super::home::Home;
-use super::placement::{is_live, split};
-use super::{Policy, Subject};
+use super::placement::split;
+use super::{Policy, Subject, is_live};
 use crate::plan::filter::{self, Unfit};
-use crate::state::slot_volumes;
 use crate::state::volumes::{Presence, is_pinned};
-use crate::state::{Change, Entry, State, VolumeUser};
+use crate::state::{Change, Entry, State, VolumeUser, slot_volumes};
 
 /// Warnings of one kind for one service.
 const MAX_WARNINGS: usize = 3;
 /// Slots that are examined for warnings, which replicas mostly share.
 const MAX_SLOTS: u32 = 100;
-
-/// Why a service may not use some data.
-#[derive(Debug, thiserror::Error)]
-pub enum Conflict {
-    /// More replicas would write to data that has had one writer.
-    #[error(
-        "{service} has been the only writer of {data}, and a second one corrupts most databases. If its program can share \
-         that data, set --volume-writers many (x-skep.volume_writers in a stack)"
-    )]
-    MoreReplicas {
-        /// Its name.
-        service: String,
-        /// As messages call it.
-        data: String,
-    },
-    /// Another stack is the only writer.
-    #[error(
-        "{service} would write to {} beside {other}, which is not in its stack. Give it data of its own; if they are to \
-         share it, {}set x-skep.volume_writers to many",
-        super::described(.mounted),
-        if is_bind(.mounted) { "" } else { "declare the volume as external, or " }
-    )]
-    OtherStack {
-        /// Its name.
-        service: String,
-        /// The name of the volume, or the path.
-        mounted: String,
-        /// The writer.
-        other: String,
-    },
-    /// A reader cannot run beside the writer.
-    #[error(
-        "{service} reads volume {volume}, which is written on {host}, but not all its tasks can run there; change its \
-         constraints, its maximum of replicas per node or its host ports. If each node is to have its own copy, set \
-         --on-volume-loss empty (x-skep.on_volume_loss in a stack)"
-    )]
-    ReaderElsewhere {
-        /// Its name.
-        service: String,
-        /// The name of the volume.
-        volume: String,
-        /// The writer's node.
-        host: String,
-    },
-}
 
 /// Returns the slots that have or will have a task. A service that is scaled to 0 keeps the data of its first.
 fn slots(state: &State, service: &Service, limit: u32) -> impl Iterator<Item = Slot> + use<> {

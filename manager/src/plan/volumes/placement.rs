@@ -7,11 +7,12 @@ use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::shares;
-use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::task::{Slot, Task};
 use skep_proto::time::ClusterTime;
 
 use super::home::{Home, Located};
-use super::{Policy, Subject, described};
+use super::wait::{Placement, Wait};
+use super::{Policy, Subject, described, is_live};
 use crate::plan::filter::{self, Unfit};
 use crate::plan::{Liveness, SessionState, standby, stateful};
 use crate::state::legacy::Release;
@@ -20,36 +21,6 @@ use crate::state::{State, VolumeUser};
 
 /// Nodes that one message names.
 const MAX_NAMED: usize = 5;
-
-/// What a pending task does for the sake of its volumes.
-pub(in crate::plan) enum Placement {
-    /// It goes to any node.
-    Anywhere,
-    /// It goes to this node.
-    Node(NodeId),
-    Wait(Wait),
-}
-
-/// Why a task stays pending.
-#[derive(Default)]
-pub(in crate::plan) struct Wait {
-    pub(in crate::plan) volume: String,
-    pub(in crate::plan) reason: String,
-    /// Each is a way to end the wait.
-    pub(in crate::plan) advice: Vec<String>,
-    /// The only node that can take it.
-    pub(in crate::plan) node: Option<NodeId>,
-    /// When it gives its data up.
-    pub(in crate::plan) until: Option<ClusterTime>,
-}
-
-impl Wait {
-    /// Returns the text for the task's status.
-    pub(in crate::plan) fn text(&self) -> String {
-        let parts = std::iter::once(&self.reason).chain(&self.advice);
-        parts.map(String::as_str).collect::<Vec<_>>().join("; ")
-    }
-}
 
 /// Places a pending task. Returns `None` if no record applies to it.
 pub(in crate::plan) fn place(
@@ -510,9 +481,4 @@ pub(super) fn split(one: &Located<'_>, other: &Located<'_>) -> Wait {
         }],
         ..Wait::default()
     }
-}
-
-/// Whether a task should run and has not ended.
-pub(crate) fn is_live(task: &Task) -> bool {
-    task.desired <= TaskState::Running && !task.status.state.ended()
 }

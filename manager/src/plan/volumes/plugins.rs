@@ -9,7 +9,7 @@ use skep_proto::task::Slot;
 use skep_proto::volume_plugin;
 
 use super::home::node_of;
-use super::placement::is_live;
+use super::is_live;
 use crate::plan::filter::{self, Unfit};
 use crate::state::{State, slot_volumes};
 

@@ -10,7 +10,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::Mount;
 use skep_proto::task::{Slot, Task};
 
-use super::placement::{Placement, Wait};
+use super::wait::{Placement, Wait};
 use super::{Conflict, Subject, described};
 use crate::plan::draft::Draft;
 use crate::plan::{filter, nodes, stop};

@@ -15,8 +15,7 @@ use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, Mount, MountSource, STACK_LABEL, UpdateOrder};
 use skep_proto::task::{Slot, Task};
 
-use super::placement::is_live;
-use super::{Conflict, Subject, described};
+use super::{Conflict, Subject, described, is_live};
 use crate::plan::filter::{self, Unfit};
 use crate::state::volumes::{Mount as MountRecord, Volume, is_wanted};
 use crate::state::{State, VolumeUser, slot_volumes};

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use data_encoding::BASE64URL_NOPAD;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Limited};
 use instant_acme::{
@@ -19,15 +20,15 @@ use instant_acme::{
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_proto::file::Content;
 use tokio::time::timeout;
+use x509_parser::extensions::ParsedExtension;
 
 use super::RouteCalls;
+use super::dns::challenges::DnsChallenge;
 use super::orders::{self, OpenOrder};
-use super::renewal::certificate_id;
 use crate::decision::OrderError;
 use crate::raft_store::wall_time;
-use crate::routes::dns::challenges::DnsChallenge;
 use crate::routes::{ProxyReport, Settings, pem};
-use crate::state::RouteOperation;
+use crate::state::{Issued, RouteOperation};
 use crate::web::{self, retry_after};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -428,4 +429,24 @@ impl HttpClient for Http {
                 .into())
         })
     }
+}
+
+/// The key identifier of its issuer, and its serial number.
+pub(super) fn certificate_id(issued: &Issued) -> Option<CertificateIdentifier<'static>> {
+    let chain = pem::certificates(issued.pem.bytes()).ok()?;
+    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
+    let issuer =
+        leaf.extensions()
+            .iter()
+            .find_map(|extension| match extension.parsed_extension() {
+                ParsedExtension::AuthorityKeyIdentifier(authority) => {
+                    authority.key_identifier.as_ref()
+                }
+                _ => None,
+            })?;
+    let [issuer, serial] = [issuer.0, leaf.raw_serial()].map(|bytes| BASE64URL_NOPAD.encode(bytes));
+    Some(CertificateIdentifier {
+        authority_key_identifier: issuer.into(),
+        serial: serial.into(),
+    })
 }

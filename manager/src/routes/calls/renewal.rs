@@ -2,20 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use data_encoding::BASE64URL_NOPAD;
-use instant_acme::CertificateIdentifier;
 use serde_json::Value;
 use skep_proto::time::WallTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tonic::Status;
-use x509_parser::extensions::ParsedExtension;
 
 use super::RouteCalls;
-use super::acme::{Http, reason};
+use super::acme::{Http, certificate_id, reason};
 use crate::decision::Output;
 use crate::raft_store::wall_time;
-use crate::routes::{Settings, pem};
+use crate::routes::Settings;
 use crate::state::Issued;
 
 /// How often the schedules are read.
@@ -117,26 +114,6 @@ async fn ask(settings: &Settings, certificates: Vec<(String, Issued)>) -> Vec<(S
         ));
     }
     schedules
-}
-
-/// The key identifier of its issuer, and its serial number.
-pub(super) fn certificate_id(issued: &Issued) -> Option<CertificateIdentifier<'static>> {
-    let chain = pem::certificates(issued.pem.bytes()).ok()?;
-    let (_, leaf) = x509_parser::parse_x509_certificate(chain.first()?).ok()?;
-    let issuer =
-        leaf.extensions()
-            .iter()
-            .find_map(|extension| match extension.parsed_extension() {
-                ParsedExtension::AuthorityKeyIdentifier(authority) => {
-                    authority.key_identifier.as_ref()
-                }
-                _ => None,
-            })?;
-    let [issuer, serial] = [issuer.0, leaf.raw_serial()].map(|bytes| BASE64URL_NOPAD.encode(bytes));
-    Some(CertificateIdentifier {
-        authority_key_identifier: issuer.into(),
-        serial: serial.into(),
-    })
 }
 
 /// A random time in the suggested window, so that the CA's clients do not all come at its start.

@@ -16,9 +16,9 @@ use super::RouteCalls;
 use super::table::Table;
 use crate::decision::Output;
 use crate::plan::routes::proxies::RouteFailure;
-use crate::plan::routes::trial::errors::Responses;
-use crate::plan::routes::trial::{Ports, TaskReport, reported_tasks};
-use crate::routes::decide::synced_nodes;
+use crate::plan::routes::task_report::{Ports, Responses, TaskReport};
+use crate::plan::routes::trial::reported_tasks;
+use crate::routes::synced_nodes;
 use crate::routes::{self, ProxyReport};
 use crate::state::State;
 

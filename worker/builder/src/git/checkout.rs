@@ -68,8 +68,8 @@ impl Repository {
 
     /// Like [`Self::check_out`], but a Dockerfile gets none of the node's Git settings, logins and keys.
     #[cfg(feature = "steps")]
-    pub(crate) fn check_out_for(&self, job: &crate::job::Job<'_>) -> io::Result<Checkout> {
-        self.check_out_with(&job.scratch(), Some(&job.waiter))
+    pub(crate) fn check_out_for(&self, parent: &Path, build: &Waiter) -> io::Result<Checkout> {
+        self.check_out_with(parent, Some(build))
     }
 
     fn check_out_with(&self, parent: &Path, build: Option<&Waiter>) -> io::Result<Checkout> {

@@ -9,8 +9,9 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use tar::{EntryType, GnuExtSparseHeader, GnuSparseHeader, Header};
 
 use super::pax::{self, Pax};
-use super::{BLOCK, BUFFER, Entry, MAX_EXTENSION, invalid};
+use super::{BUFFER, Entry, MAX_EXTENSION, invalid};
 use crate::attributes::Attributes;
+use crate::sparse::BLOCK;
 
 /// Maximum number of data segments in one sparse file.
 const MAX_PIECES: usize = 100_000;

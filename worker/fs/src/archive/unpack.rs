@@ -13,8 +13,8 @@ use tar::EntryType;
 
 use super::{CAPABILITY, Entry, Reader, Root, at, invalid};
 use crate::attributes::Unsupported;
-use crate::create::{self, DIRECTORY};
-use crate::system;
+use crate::system::DIRECTORY;
+use crate::{create, system};
 
 /// Names an unfinished file. An earlier process with the same ID may have left one, also on another node.
 fn unfinished_name() -> String {

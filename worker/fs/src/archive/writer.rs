@@ -8,8 +8,9 @@ use std::os::unix::fs::MetadataExt;
 use tar::{EntryType, Header};
 
 use super::reader::fill;
-use super::{BLOCK, BUFFER, Entry, MAX_EXTENSION};
+use super::{BUFFER, Entry, MAX_EXTENSION};
 use crate::sparse;
+use crate::sparse::BLOCK;
 
 /// The limits of a restore: a backup beyond them would be useless.
 const MAX_PATH: usize = 4095;

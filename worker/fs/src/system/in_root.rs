@@ -8,8 +8,7 @@ use std::path::Path;
 use rustix::fs::{Mode, openat, readlinkat};
 use rustix::io::Errno;
 
-use crate::archive::MAX_LINKS;
-use crate::create::DIRECTORY;
+use super::{DIRECTORY, MAX_LINKS};
 
 /// Opens a directory as if `root` were `/`.
 pub(crate) fn directory_in_root(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {

@@ -12,7 +12,7 @@ use rustix::fs::{
 pub(crate) use rustix::fs::{major, makedev, minor, mknodat};
 use rustix::io::Errno;
 
-use crate::create::DIRECTORY;
+use super::DIRECTORY;
 use crate::resolve::openat2;
 
 /// Opens a directory only to look up names in it.

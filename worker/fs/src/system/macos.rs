@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use rustix::fs::{self, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
+use super::DIRECTORY;
 pub(crate) use super::in_root::directory_in_root;
-use crate::create::DIRECTORY;
 
 pub(crate) const SEARCH: OFlags = OFlags::DIRECTORY.union(OFlags::CLOEXEC);
 pub(crate) const IS_DIRECTORY: Errno = Errno::PERM;

@@ -1,6 +1,7 @@
 //! A container's exit status and its description. Pure.
 
 use super::exit_file::lost;
+use super::paths::Record;
 use skep_shim::protocol::{Exit, Failure};
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -50,6 +51,32 @@ impl Ended {
 
     pub(super) fn unknown() -> Self {
         Self::new(&lost("the daemon stopped watching the container"), None)
+    }
+}
+
+impl Record {
+    /// Describes an exit. An update may have changed the memory limit that caused it.
+    pub(super) fn ended(&self, exit: &Exit) -> Ended {
+        let current = (exit.oom_kills > 0)
+            .then(|| self.group.memory_limit())
+            .flatten();
+        let mut ended = Ended::new(exit, current.or(self.memory_limit));
+
+        // After a reboot, the cgroup is gone, and only the record knows of a limit.
+        let is_own_fault = || match current {
+            Some(_) => self.group.has_reached_memory_limit(),
+            None => self.memory_limit.is_some(),
+        };
+        if ended.code != 0 && self.group.is_evicted_for_pids() {
+            ended.reason =
+                Some("killed: its node ran out of process IDs, and it had the most".to_owned());
+        } else if ended.code != 0 && self.group.is_evicted()
+            || ended.out_of_memory && !is_own_fault()
+        {
+            ended.out_of_memory = true;
+            ended.reason = Some("killed: its node ran out of memory".to_owned());
+        }
+        ended
     }
 }
 

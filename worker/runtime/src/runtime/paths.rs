@@ -1,13 +1,11 @@
 //! The paths of a container's files, and the record from which a later daemon recovers it.
 
-use super::Ended;
 use crate::cgroup::Group;
 use oci_spec::runtime::{Mount, Process};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 use serde::{Deserialize, Serialize};
 use skep_fs::tree::remove;
 use skep_shim::plan::IdMap;
-use skep_shim::protocol::Exit;
 use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
@@ -64,32 +62,6 @@ pub struct Record {
     /// Whether other containers may join its IPC namespace.
     #[serde(default)]
     pub shares_ipc: bool,
-}
-
-impl Record {
-    /// Describes an exit. An update may have changed the memory limit that caused it.
-    pub(super) fn ended(&self, exit: &Exit) -> Ended {
-        let current = (exit.oom_kills > 0)
-            .then(|| self.group.memory_limit())
-            .flatten();
-        let mut ended = Ended::new(exit, current.or(self.memory_limit));
-
-        // After a reboot, the cgroup is gone, and only the record knows of a limit.
-        let is_own_fault = || match current {
-            Some(_) => self.group.has_reached_memory_limit(),
-            None => self.memory_limit.is_some(),
-        };
-        if ended.code != 0 && self.group.is_evicted_for_pids() {
-            ended.reason =
-                Some("killed: its node ran out of process IDs, and it had the most".to_owned());
-        } else if ended.code != 0 && self.group.is_evicted()
-            || ended.out_of_memory && !is_own_fault()
-        {
-            ended.out_of_memory = true;
-            ended.reason = Some("killed: its node ran out of memory".to_owned());
-        }
-        ended
-    }
 }
 
 /// A directory and which inode it was when the container was created.

@@ -7,7 +7,6 @@
 pub mod identity;
 pub mod mount;
 pub mod pass;
-mod remount;
 pub mod terminal;
 pub mod timer;
 pub mod wait;

@@ -1,6 +1,8 @@
 //! The descriptor-based mount API, and path resolution confined to a root.
 #![expect(unsafe_code, reason = "these are the system calls themselves")]
 
+mod remount;
+
 use super::{Result, done, owned};
 use skep_shim::plan::ALLOW_EXEC;
 use std::ffi::CStr;
@@ -236,7 +238,7 @@ pub fn change(fd: BorrowedFd<'_>, set: u64, propagation: u64, recursive: bool) -
     };
     match set_attributes(fd, &attr, recursive) {
         Err(super::Errno(libc::ENOSYS)) => {
-            super::remount::change(fd, attr.set, attr.clear, propagation, recursive)
+            remount::change(fd, attr.set, attr.clear, propagation, recursive)
         }
         changed => changed,
     }

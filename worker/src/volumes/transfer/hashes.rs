@@ -8,18 +8,14 @@
 use std::collections::HashMap;
 use std::fs::{File, Metadata};
 use std::os::unix::fs::MetadataExt;
-use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{Context, Digest, SHA256};
-use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use super::open_files::OpenFiles;
 
 /// The statfs(2) types that set the change time at the first write to a new mapping: ext2 to ext4, XFS, Btrfs and F2FS.
 /// tmpfs does not, and the times of a share may come from a cache.
 const SUPPORTED_TYPES: [u32; 4] = [0xEF53, 0x5846_5342, 0x9123_683E, 0xF2F5_2010];
-/// The longest tick of the clock for file times, at 100 Hz.
-const TICK: Duration = Duration::from_millis(10);
 
 pub(in crate::volumes) fn hash(bytes: &[u8]) -> u128 {
     shorten(&sha256(bytes))
@@ -74,34 +70,6 @@ pub(super) fn is_supported(file: &File) -> bool {
     rustix::fs::fstatfs(file).is_ok_and(|about| {
         u32::try_from(about.f_type).is_ok_and(|kind| SUPPORTED_TYPES.contains(&kind))
     })
-}
-
-/// The kernel sets file times from this clock.
-pub(super) fn file_clock() -> Timespec {
-    clock_gettime(ClockId::RealtimeCoarse)
-}
-
-/// Waits until all changes so far are in the past for the clock of file times, and returns its time.
-pub(super) fn next_tick() -> Timespec {
-    let now = clock_gettime(ClockId::Realtime);
-    let started = Instant::now();
-    while file_clock() <= now && started.elapsed() < 3 * TICK {
-        std::thread::park_timeout(TICK / 10);
-    }
-    file_clock()
-}
-
-/// Whether a change from now on gets another change time than the one in `about`.
-pub(super) fn is_settled(about: &Metadata) -> bool {
-    has_changed_before(about, file_clock())
-}
-
-pub(super) fn has_changed_before(about: &Metadata, time: Timespec) -> bool {
-    if about.ctime_nsec() == 0 {
-        // The file system may store only seconds.
-        return time.tv_sec > about.ctime();
-    }
-    (time.tv_sec, time.tv_nsec) > (about.ctime(), about.ctime_nsec())
 }
 
 /// Computes the hash of one file while it is read.

@@ -28,10 +28,10 @@ use skep_fs::walk::{Node, Visit, by_descriptor};
 use skep_proto::backup::is_restore_copy;
 
 use super::hashes::{self, Stamp};
-use super::is_copied;
 use super::lease::{self, BrokenLeases};
 use super::open_files::OpenFiles;
 use super::parallel::THREADS;
+use super::{file_times, is_copied};
 pub(crate) use fanotify::file_handle;
 use large_files::LargeFiles;
 use tracker::{Changes, Tracker};
@@ -161,7 +161,7 @@ impl Mirror {
 
     /// Notes that all containers which can write to the source are frozen.
     pub(crate) fn note_freeze(&mut self) {
-        self.frozen_at = Some(hashes::file_clock());
+        self.frozen_at = Some(file_times::file_clock());
     }
 
     /// Whether `copy` is a capture, and `source` has not changed since. It writes nothing, and reads only the files whose
@@ -380,7 +380,7 @@ impl<'a> Pass<'a> {
                 if !has_same_type {
                     rustix::fs::mkdirat(&level.directory, name, Mode::RWXU)?;
                 }
-                self.note_proof(node, hashes::is_settled(&node.about));
+                self.note_proof(node, file_times::is_settled(&node.about));
                 let selected = if node.depth == 0 {
                     self.selected
                 } else {
@@ -453,7 +453,7 @@ impl<'a> Pass<'a> {
         };
         let frozen_at = self.mirror.frozen_at;
         let is_proven = hashes::is_supported(&source)
-            && if frozen_at.is_some_and(|time| hashes::has_changed_before(&node.about, time)) {
+            && if frozen_at.is_some_and(|time| file_times::has_changed_before(&node.about, time)) {
                 self.open_files.has_only_descriptors(&node.about)
             } else {
                 self.open_files.is_idle(&node.about)
@@ -514,7 +514,7 @@ impl<'a> Pass<'a> {
 
 /// Returns whether a later change of the entry will change its stamp.
 fn copy_special(level: &Level, name: &OsStr, node: &Node) -> io::Result<bool> {
-    let is_proven = hashes::is_settled(&node.about);
+    let is_proven = file_times::is_settled(&node.about);
     let mut attributes = Attributes::of(&node.about);
     attributes.xattrs = node.xattrs(is_copied)?;
     let (kind, target) = (

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, Timespec};
 
-use super::hashes;
+use super::file_times;
 
 /// A long pass looks again for the files that have changed meanwhile, and spends at most one part in this many on that.
 const RESCAN_FACTOR: u32 = 50;
@@ -76,7 +76,7 @@ impl OpenFiles {
     }
 
     fn access(&mut self, about: &Metadata) -> Option<Access> {
-        let covers = |scan: &Scan| hashes::has_changed_before(about, scan.started);
+        let covers = |scan: &Scan| file_times::has_changed_before(about, scan.started);
         let is_due = |scan: &Scan| !covers(scan) && Instant::now() >= scan.next_due;
         if !self.is_final && self.scan.as_ref().is_none_or(is_due) {
             self.scan = Some(Scan::run());
@@ -94,7 +94,7 @@ impl Scan {
     fn run() -> Self {
         let began = Instant::now();
         // The clock comes first: a writer that opens a file during the scan must get a later time.
-        let started = hashes::next_tick();
+        let started = file_times::next_tick();
         let files = list_files().inspect_err(|error| {
             tracing::warn!(%error, "cannot list the open files, so each pass reads all files");
         });
@@ -272,7 +272,7 @@ mod tests {
 
         let writer = File::options().write(true).open(&path).unwrap();
         writer.set_len(1).unwrap();
-        hashes::next_tick();
+        file_times::next_tick();
         assert!(!open_files.is_idle(&path.metadata().unwrap()));
     }
 }

@@ -22,7 +22,7 @@ use super::open_files::OpenFiles;
 use super::pages::{MAX_PAGED_BYTES, PageHashes};
 use super::parallel::{Block, BlockReader};
 use super::sent::{MIN_RENAMED_SIZE, Sent, SentBlock, SentFile};
-use super::{BLOCK, Verification, interrupted, is_copied};
+use super::{BLOCK, Verification, file_times, interrupted, is_copied};
 use crate::volumes::error::IoContext;
 use crate::volumes::moving::Stage;
 use crate::volumes::record::{Record, VolumeDir};
@@ -463,7 +463,7 @@ impl Walker<'_> {
         }
 
         let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
-        let stamp = hashes::is_settled(about).then(|| Stamp::of(about));
+        let stamp = file_times::is_settled(about).then(|| Stamp::of(about));
         let mut blocks = Vec::new();
         Rc::clone(&self.reader).read(&file, about.len(), &mut |block, hash| {
             if !block.bytes.is_empty() {
@@ -506,7 +506,7 @@ impl Walker<'_> {
         let (file, about) = (node.open()?, &node.about);
         let mut hasher = FileHasher::start(&file, about, &mut self.open_files);
         let mut new = SentFile {
-            stamp: hashes::is_settled(about).then(|| Stamp::of(about)),
+            stamp: file_times::is_settled(about).then(|| Stamp::of(about)),
             ..SentFile::default()
         };
 

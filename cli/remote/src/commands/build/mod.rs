@@ -20,9 +20,9 @@ use skep_proto::spec::host::address_text;
 use skep_proto::wire;
 use skep_proto::wire::build_progress::Event;
 
+use super::push;
+use super::push::PushArgs;
 use crate::commands::client::Client;
-use crate::commands::image::args::PushArgs;
-use crate::commands::image::push;
 use crate::login::Logins;
 use crate::output::{self, size::decimal};
 use args::{BuildArgs, BuilderCommand, LimitArgs, ProgressArg, PruneArgs, SecretArg};

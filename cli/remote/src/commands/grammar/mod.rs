@@ -229,7 +229,7 @@ pub(crate) enum Shortcut {
     Pull(image::PullArgs),
     /// Alias for image push.
     #[command(hide = true)]
-    Push(image::PushArgs),
+    Push(super::push::PushArgs),
     /// Alias for image rm.
     #[command(hide = true)]
     Rmi(image::RmArgs),

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand, ValueEnum};
 
 use crate::args::objects::{DfArgs, InspectArgs, ListArgs, PruneOptions};
+use crate::commands::push::PushArgs;
 
 /// Subcommands of `skep image`.
 #[derive(Subcommand, Debug)]
@@ -47,22 +48,6 @@ pub(crate) struct PullArgs {
     /// `NAME[:TAG][@DIGEST]`
     pub name: String,
     /// Platform to pull [default: the node's].
-    #[arg(long, value_name = "OS/ARCH")]
-    pub platform: Option<String>,
-    /// Print only the image name.
-    #[arg(long, short)]
-    pub quiet: bool,
-}
-
-/// Arguments of `skep image push`.
-#[derive(Args, Debug)]
-pub(crate) struct PushArgs {
-    /// `NAME[:TAG]`
-    pub name: String,
-    /// Push all tags that this node has of the repository.
-    #[arg(long, short)]
-    pub all_tags: bool,
-    /// Platform, if this node has the name for several.
     #[arg(long, value_name = "OS/ARCH")]
     pub platform: Option<String>,
     /// Print only the image name.

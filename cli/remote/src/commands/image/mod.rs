@@ -3,9 +3,7 @@
 pub(crate) mod args;
 pub(crate) mod local;
 pub(crate) mod origin;
-mod progress;
 pub(super) mod pull;
-pub(super) mod push;
 pub(super) mod save;
 
 use std::process::ExitCode;
@@ -18,11 +16,11 @@ use skep_proto::image::Image;
 use skep_proto::wire;
 use tokio_stream::StreamExt;
 
-use crate::commands::archive;
+use super::push;
 use crate::commands::build::{self, args::BuilderCommand};
 use crate::commands::client::{Client, show_warnings};
 use crate::commands::rows::{ago, stamp};
-use crate::commands::usage;
+use crate::commands::{archive, usage};
 use crate::output::{self, Column, ListLayout};
 use args::{ImageCommand, ImportArgs, LoadArgs, LsArgs};
 use local::id;

@@ -7,8 +7,8 @@ use skep_proto::image::Image;
 use skep_proto::wire;
 
 use super::args::PullArgs;
-use super::progress::LayerDisplay;
 use crate::commands::client::Client;
+use crate::commands::layer_progress::LayerDisplay;
 use crate::{login, output};
 
 /// Pulls an image to this node.

@@ -7,7 +7,8 @@ use skep_proto::spec::{ContainerSpec, NetworkUse, PortSpec, ServiceSpec, TaskSpe
 
 use super::args::UpdateArgs;
 use super::shared::SharedOptions;
-use super::{change_container, change_placement, container};
+use super::{change_container, change_placement};
+use crate::commands::environment;
 use crate::commands::objects::labels;
 
 /// The resolved networks of `--network-add` and `--network-rm`.
@@ -97,7 +98,7 @@ fn change_container(spec: &mut ContainerSpec, args: &UpdateArgs) -> anyhow::Resu
 fn change_env(env: &mut Vec<String>, args: &UpdateArgs) {
     let name = |entry: &str| entry.split('=').next().unwrap_or(entry).to_owned();
     let given = args.env_add.iter().cloned();
-    let added: Vec<String> = given.filter_map(container::with_value).collect();
+    let added: Vec<String> = given.filter_map(environment::with_value).collect();
     // A variable that is removed and added again keeps its position, or an equal value would replace the tasks.
     let is_added = |key: &String| added.iter().any(|entry| name(entry) == *key);
     let removed: Vec<&String> = args.env_rm.iter().filter(|key| !is_added(key)).collect();

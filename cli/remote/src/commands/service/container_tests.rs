@@ -130,5 +130,8 @@ fn host_flag_takes_a_daemon_address_or_a_hosts_entry() {
 #[test]
 fn only_a_quote_that_opens_a_value_needs_an_end() {
     let text = "A=\"one\ntwo\"\nB='closed'\nC=it's\nD='open\nE=\nF";
-    assert_eq!(Vec::from_iter(super::lines_with_open_quote(text)), [1, 5]);
+    assert_eq!(
+        Vec::from_iter(crate::commands::environment::lines_with_open_quote(text)),
+        [1, 5]
+    );
 }

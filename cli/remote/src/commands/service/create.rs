@@ -18,7 +18,7 @@ use crate::commands::client::Client;
 use crate::commands::image::origin::for_image;
 use crate::commands::objects::labels;
 use crate::commands::user::current_user;
-use crate::commands::watch;
+use crate::commands::{environment, watch};
 use crate::output;
 
 /// Creates the service and, unless detached, waits until it runs.
@@ -83,7 +83,7 @@ pub(super) fn build_spec(
     container.env = args
         .env
         .into_iter()
-        .filter_map(container::with_value)
+        .filter_map(environment::with_value)
         .collect();
     container.labels = labels(&args.container_label)?;
     container.stop_signal = args.stop_signal;

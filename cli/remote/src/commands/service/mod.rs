@@ -38,7 +38,7 @@ use skep_proto::wire;
 use super::client::Client;
 use super::objects::for_each;
 use super::user::current_user;
-use super::{docker, logs, task, watch};
+use super::{docker, logs, task_list, watch};
 use crate::args::objects::{InspectArgs, ListArgs, RemoveArgs};
 use crate::output::{self, Format};
 use args::{PsArgs, ScaleArgs, ServiceCommand};
@@ -74,7 +74,7 @@ async fn ls(client: &Client, args: ListArgs) -> anyhow::Result<ExitCode> {
 }
 
 async fn ps(client: &Client, args: PsArgs) -> anyhow::Result<ExitCode> {
-    task::list(
+    task_list::list(
         client,
         wire::ListTasksRequest {
             services: args.services,

@@ -27,7 +27,7 @@ use skep_proto::wire;
 
 use super::client::Client;
 use super::logs::args::LogsArgs;
-use super::{logs, service, task};
+use super::{logs, service, task_list};
 use crate::args::objects::ListArgs;
 use crate::endpoint::TargetOptions;
 use crate::output::{self, Column};
@@ -144,11 +144,15 @@ async fn show_logs(client: &Client, mut args: LogsArgs) -> anyhow::Result<ExitCo
     logs::run(client, args, logs::LogTarget::Services).await
 }
 
-async fn ps(client: &Client, args: NamedArgs, naming: task::Naming) -> anyhow::Result<ExitCode> {
+async fn ps(
+    client: &Client,
+    args: NamedArgs,
+    naming: task_list::Naming,
+) -> anyhow::Result<ExitCode> {
     let ids = service_ids(client, &args.stack).await?;
     let filter = wire::ListTasksRequest {
         services: ids,
         ..Default::default()
     };
-    task::list(client, filter, &args.list, naming).await
+    task_list::list(client, filter, &args.list, naming).await
 }

@@ -5,8 +5,9 @@ use skep_proto::spec::{ContainerSpec, Mount, MountSource, Propagation, TaskSpec}
 use skep_proto::standalone::{CGROUPNS_LABEL, StandaloneOptions, StandaloneSpec, stop_timeout};
 
 use super::args::CreateArgs;
+use crate::commands::environment::{read_entries, with_value};
 use crate::commands::objects::labels;
-use crate::commands::service::container::{fill, read_entries, with_value};
+use crate::commands::service::container::fill;
 use crate::commands::service::shared::{apply_container, apply_health};
 use crate::output;
 

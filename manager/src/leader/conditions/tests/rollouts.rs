@@ -4,8 +4,8 @@ use skep_proto::spec::{Mount, MountSource, PortSpec, Propagation, Protocol, Publ
 use skep_proto::task::TaskCondition;
 
 use super::*;
-use crate::plan::routes::trial::errors::Responses;
-use crate::plan::routes::trial::{Ports, TaskReport, Trial};
+use crate::plan::routes::task_report::{Ports, Responses, TaskReport};
+use crate::plan::routes::trial::Trial;
 use crate::plan::routes::{ProxyReport, ProxyReports};
 
 fn publish(spec: &mut ServiceSpec) {

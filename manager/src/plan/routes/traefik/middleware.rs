@@ -2,17 +2,18 @@
 //!
 //! The proxy applies options in a fixed order. A chain is refused if its own order would admit fewer requests than that.
 
+mod error_page;
+mod headers;
+
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::route::{Route, field, pattern_from_go};
 use skep_proto::spec::ServiceSpec;
 
-use super::error_page::{self, Page, Unsupported};
-use super::{
-    MIDDLEWARES, Options, SERVICES, flag, headers, items, objects, unsupported, without_provider,
-};
+use super::{MIDDLEWARES, Options, SERVICES, flag, items, objects, unsupported, without_provider};
 use crate::state::routes::Settings;
+use error_page::{Page, Unsupported};
 
 /// Bounds the recursion of chains.
 const MAX_MIDDLEWARES: usize = 32;

@@ -7,6 +7,7 @@ use skep_proto::spec::HealthTest;
 use skep_proto::task::Task;
 
 use super::{MONITOR_ADVICE, ProxyReports, Trial, is_new_backend, time_limit};
+use crate::plan::routes::task_report::Responses;
 use crate::plan::update::{conversion, rotation};
 use crate::state::State;
 
@@ -16,17 +17,6 @@ const MIN_RESPONSES: u32 = 3;
 const ERROR_LIMIT: Duration = Duration::from_secs(15);
 /// A program that says that it is unavailable may be upgrading its data.
 const UPGRADE_LIMIT: Duration = Duration::from_secs(600);
-
-/// What one proxy knows of the responses of a task. `ResponseSample` in `routes.proto` describes the fields.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Responses {
-    pub(crate) recent: u32,
-    pub(crate) errors: u32,
-    pub(crate) is_unavailable: bool,
-    pub(crate) check_status: Option<u32>,
-    pub(crate) failed_before: bool,
-    pub(crate) check_failed_before: bool,
-}
 
 impl ProxyReports {
     /// Judges a new task that responds with errors. A maximum error rate takes the place of this rule.

@@ -108,7 +108,7 @@ fn an_open_file_is_not_skipped_without_a_freeze_and_its_unchanged_copy_is_not_to
     let path = source.path().join("file");
     let writer = File::create(&path).unwrap();
     writer.write_all_at(b"rows", 1 << 40).unwrap();
-    while !hashes::is_settled(&path.metadata().unwrap()) {
+    while !file_times::is_settled(&path.metadata().unwrap()) {
         std::thread::yield_now();
     }
 
@@ -140,7 +140,7 @@ fn settle(directory: &Path) {
         .unwrap()
         .metadata()
         .unwrap();
-    while !hashes::is_settled(&now) {
+    while !file_times::is_settled(&now) {
         std::thread::yield_now();
     }
 }
@@ -539,7 +539,7 @@ fn a_write_that_the_trace_misses_fails_the_verification_and_reaches_the_next_cop
         shell(large.directories[1].path(), damage);
         large.writer.write_all_at(b"rows", 0).unwrap();
         // The pass after this one proves the file's stamp.
-        hashes::next_tick();
+        file_times::next_tick();
         large.mirror.note_freeze();
         large.pass(Writers::Running, &|| Ok(())).unwrap();
         large.pass(Writers::Frozen, &|| Ok(())).unwrap();

@@ -2,8 +2,8 @@
 
 use skep_proto::route::{field, pattern_from_go};
 
-use super::middleware::{Chain, is_set};
-use super::{Options, flag, items};
+use super::{Chain, is_set};
+use crate::plan::routes::traefik::{Options, flag, items};
 
 /// The options whose value is that of a response header.
 const VALUES: [(&str, &str); 9] = [

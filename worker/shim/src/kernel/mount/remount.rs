@@ -5,7 +5,8 @@ use std::ffi::CStr;
 use std::io::Write;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
-use super::{Errno, Result, done, mount};
+use crate::kernel;
+use crate::kernel::{Errno, Result, done, mount};
 
 const PATH_LIMIT: usize = 4096;
 /// Read-only, nosuid, nodev and noexec have the same bits in `mount_setattr`, in mount(2) and in `statvfs`.
@@ -90,7 +91,7 @@ fn for_each_submount(
 }
 
 fn for_each_mount_point(act: &dyn Fn(&CStr) -> Result<()>) -> Result<()> {
-    let file = super::open(c"/proc/self/mountinfo", libc::O_RDONLY)?;
+    let file = kernel::open(c"/proc/self/mountinfo", libc::O_RDONLY)?;
     let mut chunk = [0; 1024];
     let mut point = [0_u8; PATH_LIMIT];
     let mut length = 0;
@@ -98,7 +99,7 @@ fn for_each_mount_point(act: &dyn Fn(&CStr) -> Result<()>) -> Result<()> {
     // What is left of an octal escape such as `\040`.
     let mut digits = 0;
     loop {
-        let count = super::read(file.as_fd(), &mut chunk)?;
+        let count = kernel::read(file.as_fd(), &mut chunk)?;
         if count == 0 {
             return Ok(());
         }

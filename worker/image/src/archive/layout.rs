@@ -1,15 +1,13 @@
 //! Archives that hold an OCI image layout: `index.json` and `blobs/sha256`.
 
 use oci_spec::image::Descriptor;
-use skep_proto::image::Digest;
+use skep_proto::image::{Digest, familiar};
 
-use super::archive::{Archive, FoundImage};
-use super::blob;
-use super::docker;
-use super::error::{ImageError, malformed};
-use super::manifest::{self, Manifest, choose, is_index, read_index};
-use super::store::Store;
-use skep_proto::image::familiar;
+use super::{Archive, FoundImage, docker};
+use crate::blob;
+use crate::error::{ImageError, malformed};
+use crate::manifest::{self, Manifest, choose, is_index, read_index};
+use crate::store::Store;
 
 /// Maximum number of images per archive.
 const MAX_IMAGES: usize = 1000;

@@ -23,9 +23,9 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::config::Settings;
-use super::node::{Node, Pull};
-use super::registry_errors::Wording;
+use super::{Node, Pull};
+use crate::config::Settings;
+use crate::registry_errors::Wording;
 
 /// The capacity of the queue to a slow client.
 const QUEUE_CAPACITY: usize = 16;

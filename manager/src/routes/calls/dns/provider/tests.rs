@@ -13,7 +13,7 @@ use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
 use crate::routes::Settings;
-use crate::routes::dns::lookup::fqdn;
+use crate::routes::calls::dns::lookup::fqdn;
 
 const TOKEN: &str = "t0ken-s3cret";
 /// Smaller than any page that is requested.

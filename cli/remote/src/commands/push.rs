@@ -1,12 +1,12 @@
 //! `skep image push`, in Docker's wording.
 
+use clap::Args;
 use skep_client::rpc;
 use skep_proto::image::familiar;
 use skep_proto::wire;
 
-use super::args::PushArgs;
-use super::progress::LayerDisplay;
-use crate::commands::client::Client;
+use super::client::Client;
+use super::layer_progress::LayerDisplay;
 use crate::{login, output};
 
 /// Pushes an image of this node.
@@ -67,4 +67,20 @@ fn words(layer: &wire::UploadProgress) -> String {
         wire::UploadPhase::Waiting | wire::UploadPhase::Unspecified => "Preparing",
     }
     .to_owned()
+}
+
+/// Arguments of `skep image push`.
+#[derive(Args, Debug)]
+pub(crate) struct PushArgs {
+    /// `NAME[:TAG]`
+    pub name: String,
+    /// Push all tags that this node has of the repository.
+    #[arg(long, short)]
+    pub all_tags: bool,
+    /// Platform, if this node has the name for several.
+    #[arg(long, value_name = "OS/ARCH")]
+    pub platform: Option<String>,
+    /// Print only the image name.
+    #[arg(long, short)]
+    pub quiet: bool,
 }

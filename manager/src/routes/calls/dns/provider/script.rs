@@ -14,7 +14,7 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::{Text, Variables};
-use crate::routes::dns::DnsError;
+use crate::routes::calls::dns::DnsError;
 use crate::web;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -169,7 +169,7 @@ impl Script {
 }
 
 /// Runs a user's program on this manager. The error has the last line of its output.
-pub(in crate::routes::dns) async fn run(command: &mut Command) -> Result<(), DnsError> {
+pub(in crate::routes::calls::dns) async fn run(command: &mut Command) -> Result<(), DnsError> {
     let path = command.as_std().get_program().display().to_string();
     let failed =
         |error: std::io::Error| DnsError::of(format_args!("run {path} on the leader"), &error);

@@ -1,8 +1,7 @@
 //! The table of tasks, which says why a task is not running yet.
 
-use super::capital;
 use crate::args::objects::ListArgs;
-use crate::commands::rows::{TaskRow, ago};
+use crate::commands::rows::{TaskRow, ago, capital};
 use crate::output::{self, Column, Format, ListLayout};
 
 /// Beside a table in a pipe, this many notes are printed.

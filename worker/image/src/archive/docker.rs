@@ -3,14 +3,13 @@
 use std::collections::BTreeSet;
 
 use serde::Deserialize;
-use skep_proto::image::Digest;
+use skep_proto::image::{Digest, familiar};
 
-use super::archive::{Archive, FoundImage};
-use super::config::{self, Document};
-use super::error::{ImageError, malformed};
-use super::manifest::Manifest;
-use super::store::Store;
-use skep_proto::image::familiar;
+use super::{Archive, FoundImage};
+use crate::config::{self, Document};
+use crate::error::{ImageError, malformed};
+use crate::manifest::Manifest;
+use crate::store::Store;
 
 const MANIFEST: &str = "manifest.json";
 

@@ -18,8 +18,8 @@ use tonic::codegen::{Service, StdError};
 use tonic::service::Routes;
 use tonic::{Code, Status};
 
-use super::files::{Entry, Outcome};
-use super::{ANONYMOUS, AuditLog};
+use crate::audit::files::{Entry, Outcome};
+use crate::audit::{ANONYMOUS, AuditLog};
 use crate::caller::Caller;
 use crate::streams::Streams;
 

@@ -2,8 +2,8 @@
 
 use skep_proto::route::{Route, field};
 
-use super::middleware::Definitions;
-use super::{Options, items};
+use super::Definitions;
+use crate::plan::routes::traefik::{Options, items};
 
 /// Why a page cannot be served.
 #[derive(Debug, thiserror::Error)]

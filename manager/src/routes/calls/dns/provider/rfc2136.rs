@@ -9,8 +9,8 @@ use hickory_proto::rr::rdata::tsig::TsigAlgorithm;
 use hickory_proto::rr::{DNSClass, RData, Record, RecordType, TSigner};
 
 use super::{ADDRESS_TYPES, Text, Variables};
-use crate::routes::dns::DnsError;
-use crate::routes::dns::lookup::{NameServer, ancestors, fqdn};
+use crate::routes::calls::dns::DnsError;
+use crate::routes::calls::dns::lookup::{NameServer, ancestors, fqdn};
 
 /// How far the clocks may differ, in seconds. RFC 8945 recommends it.
 const FUDGE: u16 = 300;

@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, OnceCell};
 
 use super::{Existing, Text, Variables};
-use crate::routes::dns::DnsError;
-use crate::routes::dns::lookup::ancestors;
+use crate::routes::calls::dns::DnsError;
+use crate::routes::calls::dns::lookup::ancestors;
 use crate::state::routes::dns::is_within;
 use crate::web;
 
