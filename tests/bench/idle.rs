@@ -24,7 +24,7 @@ const SETTLE: Duration = Duration::from_secs(40);
 const SPAN: Duration = Duration::from_secs(180);
 
 /// The CPU time of all processes of a node, including the kernel's work for them.
-fn cpu_time(cluster: &Cluster, node: &str) -> anyhow::Result<Duration> {
+pub fn cpu_time(cluster: &Cluster, node: &str) -> anyhow::Result<Duration> {
     let read = |path: &str| {
         anyhow::Ok(fs::read_to_string(
             cluster.lab.file(node, Path::new(path))?,

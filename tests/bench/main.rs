@@ -33,6 +33,7 @@ mod start;
 mod swarm;
 mod traffic;
 mod watchers;
+mod width;
 mod wire;
 
 use std::process::ExitCode;
@@ -67,6 +68,7 @@ const FIGURES: &[&str] = &[
     "engine",
     "busy",
     "objects",
+    "width",
     "swarm",
     "large",
     "traffic",
@@ -214,6 +216,9 @@ async fn several_nodes(
     selected: &impl Fn(&str) -> bool,
     lines: &mut Vec<Line>,
 ) -> anyhow::Result<()> {
+    if selected("width") {
+        lines.extend(width::measure().context("width")?);
+    }
     if selected("beside") {
         lines.push(swarm::update_beside().context("beside")?);
     }
