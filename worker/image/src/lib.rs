@@ -33,7 +33,6 @@ mod decompress;
 #[cfg(feature = "store")]
 mod describe;
 #[cfg(feature = "store")]
-#[cfg(feature = "store")]
 mod error;
 #[cfg(feature = "store")]
 mod fetch;
@@ -53,7 +52,6 @@ mod import;
 mod layer;
 #[cfg(feature = "store")]
 mod layer_cache;
-#[cfg(feature = "store")]
 #[cfg(feature = "store")]
 mod manifest;
 #[cfg(feature = "store")]
