@@ -96,7 +96,8 @@ impl Bench {
 
     fn run(&self, command: &str) -> anyhow::Result<Cost> {
         let script = format!("{}{{ {command}\n}} >/dev/null", self.prelude);
-        let (before, started) = (self.cpu()?, Instant::now());
+        let before = self.cpu()?;
+        let started = Instant::now();
         let output = self.cluster.lab.exec(NODES[0], &["sh", "-c", &script])?;
         let wall = started.elapsed();
         let error = String::from_utf8_lossy(&output.stderr);
@@ -132,8 +133,10 @@ fn costs(steps: &[Step], size: u32) -> anyhow::Result<Vec<Cost>> {
 
 fn measure_group(group: &Group) -> anyhow::Result<Vec<Line>> {
     let steps: anyhow::Result<Vec<_>> = group.steps.lines().map(Step::parse).collect();
-    let (steps, sizes) = (steps?, [group.usual, group.usual * FACTOR]);
-    let (usual, large) = (costs(&steps, sizes[0])?, costs(&steps, sizes[1])?);
+    let steps = steps?;
+    let sizes = [group.usual, group.usual * FACTOR];
+    let usual = costs(&steps, sizes[0])?;
+    let large = costs(&steps, sizes[1])?;
 
     let text = |cost: Cost| format!("{} of CPU in {}", shown(cost.cpu), shown(cost.wall));
     let rows = steps.iter().zip(usual).zip(large);

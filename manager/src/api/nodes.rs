@@ -107,12 +107,23 @@ impl Control {
                 "a task on {name} may still write to a volume with a standby copy; make sure that the machine is off, and use --force"
             )));
         }
-        let change = Change::DeleteNode {
+        let stranded = fence::stranded_without(&state, node.id).next();
+        if let Some(lost) = stranded.filter(|_| !force).and_then(|task| task.node) {
+            let lost = state
+                .node(lost)
+                .map_or("a removed node", |lost| &lost.description.hostname);
+            return Err(Status::failed_precondition(format!(
+                "without {name}, too few nodes would be left to tell when a task on {lost} has stopped writing; \
+                 make sure that the task's machine is off, and use --force"
+            )));
+        }
+
+        let mut changes = fence::end_stranded(&state, node.id, crate::raft_store::wall_time());
+        changes.push(Change::DeleteNode {
             node: node.id,
             version: node.version,
-        };
-        self.commit(request, Answer::Node(node.id), vec![change])
-            .await?;
+        });
+        self.commit(request, Answer::Node(node.id), changes).await?;
         Ok(node.id)
     }
 

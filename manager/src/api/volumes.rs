@@ -3,7 +3,7 @@
 pub(crate) mod list;
 
 use std::collections::BTreeSet;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
@@ -127,6 +127,25 @@ impl VolumeUsers for Control {
     }
 }
 
+/// Returns what a user can do if the old task is never seen to stop.
+fn deferral(state: &State, copy: &Standby, name: &str, is_on: bool) -> String {
+    let source = state.host(copy.source);
+    if is_on {
+        return format!(
+            "the task on {source} is still running, and renews its lease; start the daemon there, or switch that machine off"
+        );
+    }
+    let lost = fence::lost_witnesses(state, copy).into_iter();
+    let start = match Vec::from_iter(lost.map(|node| state.host(node))).join(", ") {
+        hosts if hosts.is_empty() => hosts,
+        hosts => format!("bring back {hosts}, or "),
+    };
+    format!(
+        "too few nodes are up to rule out that the task on {source} still runs; {start}make sure that its machine is off, and run: \
+         skep volume promote --force {name}"
+    )
+}
+
 fn promotion_response(
     state: &State,
     name: &String,
@@ -136,6 +155,13 @@ fn promotion_response(
     let gap = copy.and_then(|copy| standby::gap(state, copy, now, wall_time()));
     // A removed node has no name, and no time of its loss.
     let source = copy.and_then(|copy| state.node(copy.source));
+    let later = copy.zip(source).map(|(copy, source)| {
+        let down_for = now.since(source.status.since);
+        fence::later_writes(state, copy).map_or(down_for, |time| time.min(down_for))
+    });
+    let millis = |time: Option<Duration>| {
+        u64::try_from(time.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+    };
     let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
     // The users are bound to the source until the promotion is committed.
     let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
@@ -149,8 +175,9 @@ fn promotion_response(
         source: source.map(|node| state.host(node.id)).unwrap_or_default(),
         volumes: copy.map(|copy| copy.volumes.clone()).unwrap_or_default(),
         captured_ms: copy.and_then(|copy| Some(copy.capture?.wall.unix_millis())),
-        gap_ms: u64::try_from(gap.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
-        is_deferred: false,
+        gap_ms: millis(gap),
+        deferral: None,
+        later_ms: millis(later),
         has_writer: copy.is_some_and(|copy| fence::writers(state, copy).next().is_some()),
     }
 }
@@ -196,14 +223,15 @@ impl Control {
             true => fence::declare_off(&state, copy, wall_time()),
             false => Vec::new(),
         };
-        // A user may be wrong about the machine.
-        let is_contradicted = |copy| {
+        let is_on = |copy| {
             let is_asking = |task| self.live.is_asking_for_lease(task, Instant::now());
-            message.force && fence::writers(&state, copy).any(|task| is_asking(task.id))
+            fence::writers(&state, copy).any(|task| is_asking(task.id))
         };
+        // A user may be wrong about the machine.
+        let is_contradicted = |copy| message.force && is_on(copy);
         let response = |node, copy| promotion_response(&state, name, (node, copy), now);
-        let deferred = |copy: &Standby| wire::PromoteStandbyResponse {
-            is_deferred: true,
+        let deferred = |copy: &Standby, is_on| wire::PromoteStandbyResponse {
+            deferral: Some(deferral(&state, copy, name, is_on)),
             ..promotion_response(&state, name, (copy.node, Some(copy)), now)
         };
         // A repeated command waits for the same promotion.
@@ -212,7 +240,7 @@ impl Control {
             .find(|copy| copy.phase == StandbyPhase::Promoting && copy.has(name));
         if let Some(copy) = promoting {
             if is_contradicted(copy) {
-                return Ok(deferred(copy));
+                return Ok(deferred(copy, true));
             }
             let changes = declare_off(copy);
             if !changes.is_empty() {
@@ -230,12 +258,12 @@ impl Control {
             standby::promotable(&state, name).map_err(|reason| refusal(reason.to_string()))?;
         if !message.force && fence::unstoppable_writer(&state, copy).is_some() {
             return Err(refusal(format!(
-                "a task that holds no lease may still write to it; {}",
+                "skep cannot tell whether a task still writes to it; {}",
                 standby::command(&state, copy, name)
             )));
         }
         if is_contradicted(copy) || !message.force && fence::awaits_lease(&state, copy) {
-            return Ok(deferred(copy));
+            return Ok(deferred(copy, is_on(copy)));
         }
         let mut changes = standby::promotion(&state, copy, now).changes;
         changes.extend(declare_off(copy));

@@ -9,6 +9,7 @@
 //! So does a writer of a volume with a standby copy. Nothing replaces it by itself, so it is not fenced: it gets its lease through any
 //! node until that copy is promoted, and the copy is installed only once the task has ended.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use skep_proto::assignment::TaskLease;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::Availability;
 use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
-use skep_proto::time::WallTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
 use super::draft::Draft;
 use super::{SessionState, data, node_loss, orchestrate};
@@ -95,7 +96,8 @@ pub fn needs_lease(state: &State, task: &Task) -> bool {
 ///
 /// The leader judges by the confirmed witnesses, which today's may replace at any moment. So the node must satisfy both lists.
 pub(crate) fn lease(state: &State, task: &Task) -> Option<TaskLease> {
-    let (confirmed, is_needed) = (state.lease_nodes(task.id), needs_lease(state, task));
+    let confirmed = state.lease_nodes(task.id);
+    let is_needed = needs_lease(state, task);
     if confirmed.is_none() && !is_needed {
         return None;
     }
@@ -152,21 +154,57 @@ pub fn awaits_lease(state: &State, standby: &Standby) -> bool {
 
 /// Returns a writer of a lost source that nothing will stop.
 pub fn unstoppable_writer<'a>(state: &'a State, standby: &Standby) -> Option<&'a Task> {
-    let source = state
-        .node(standby.source)
-        .filter(|node| state.is_down(node.id))?;
-    // A node that stays down has its tasks orphaned, whether they run or not.
+    let source = standby.source;
+    let since = state.node(source).map(|node| node.status.since);
+    // A node that stays down has its tasks orphaned, whether they run or not. The removal of a node has asked about those.
     let may_run = |task: &Task| {
         !task.status.state.ended()
-            || task.status.state == TaskState::Orphaned
-                && state.times(task.id).ended >= Some(source.status.since)
+            || since.is_some_and(|since| is_orphaned_since(state, task, since))
                 && !is_leased(state, task)
     };
-    let mut tasks = state.tasks_on(source.id).map(|task| &**task);
+    let mut tasks = state
+        .tasks_on(source)
+        .map(|task| &**task)
+        .filter(|_| is_unreachable(state, source));
     tasks.find(|task| {
         let has_lease = is_spec_fenced(state, task) || can_expire(state, task);
         may_run(task) && !has_lease && writes(state, task, standby)
     })
+}
+
+fn is_orphaned_since(state: &State, task: &Task, since: ClusterTime) -> bool {
+    task.status.state == TaskState::Orphaned && state.times(task.id).ended >= Some(since)
+}
+
+/// Returns for how long tasks may have written after their source was found to be down, or `None` if one may still do so.
+pub(crate) fn later_writes(state: &State, standby: &Standby) -> Option<Duration> {
+    let source = state.node(standby.source);
+    let Some(since) = (source.filter(|node| state.is_down(node.id))).map(|node| node.status.since)
+    else {
+        return Some(Duration::ZERO);
+    };
+    let tasks = state.tasks_on(standby.source).filter(|task| {
+        (!task.status.state.ended() || is_orphaned_since(state, task, since))
+            && writes(state, task, standby)
+    });
+    let written_for = |task: &Arc<Task>| match is_spec_fenced(state, task) {
+        true => Some(LEASE),
+        false if is_leased(state, task) => Some(state.times(task.id).ended?.since(since)),
+        false => None,
+    };
+    tasks
+        .map(written_for)
+        .try_fold(Duration::ZERO, |longest, time| Some(longest.max(time?)))
+}
+
+/// Returns the other lost nodes that may be prolonging the lease of a writer of a lost source.
+pub(crate) fn lost_witnesses(state: &State, standby: &Standby) -> BTreeSet<NodeId> {
+    let nodes = writers(state, standby).filter_map(|task| state.lease_nodes(task.id));
+    let others = nodes
+        .flatten()
+        .copied()
+        .filter(|node| *node != standby.source);
+    others.filter(|node| state.is_down(*node)).collect()
 }
 
 /// Ends the writers of a lost source, whose machine a user has said is off. A fenced task still waits for its lease.
@@ -270,12 +308,47 @@ pub(super) fn revoke(draft: &mut Draft<'_>, id: TaskId) {
     }
 }
 
-/// Whether witnesses may still prolong a revoked lease, and no user has accepted that.
-fn may_be_prolonged(state: &State, task: &Task) -> bool {
-    // Without `--force`, a node is removed only if the leases of its tasks can expire.
-    let is_lost =
-        |node| state.is_down(node) || state.node(node).is_none() && can_expire(state, task);
-    holds_back(state, task).is_some() || !is_fenced(state, task) && task.node.is_some_and(is_lost)
+/// Whether the node of a leased task is lost, and a successor would write to the same data or to its standby copy.
+fn is_awaited(state: &State, task: &Task) -> bool {
+    let is_removed = task.node.is_some_and(|node| state.node(node).is_none());
+    let is_lost = task.node.is_some_and(|node| is_unreachable(state, node));
+    holds_back(state, task).is_some()
+        || is_removed && is_needed_by_successor(state, task)
+        || is_lost && !is_fenced(state, task) && is_needed_by_successor(state, task)
+}
+
+/// Whether only the lease of a task, which its spec does not ask for, keeps its data from having two writers.
+fn is_needed_by_successor(state: &State, task: &Task) -> bool {
+    let has_share = data::share_of(state, task).is_some() && !data::is_disposable(state, task);
+    is_leased(state, task)
+        && !task.status.state.ended()
+        && (has_share || state.standbys().any(|standby| writes(state, task, standby)))
+}
+
+/// Returns the tasks on `node` and on lost nodes whose leases could never be seen to expire once `node` is removed.
+pub(crate) fn stranded_without(state: &State, node: NodeId) -> impl Iterator<Item = &Task> {
+    let leased = state.leased_tasks().filter_map(|task| state.task(task));
+    leased.map(|task| &**task).filter(move |task| {
+        let is_affected = task.node == Some(node)
+            || task.node.is_some_and(|own| is_unreachable(state, own)) && can_expire(state, task);
+        is_affected
+            && is_needed_by_successor(state, task)
+            && !has_majority(state, task, |other| {
+                other != node && state.node(other).is_some()
+            })
+    })
+}
+
+/// Ends those of them for which a user has no other command, after the forced removal of `node`. A drain gives up the writer of a
+/// share, and a forced promotion that of a standby copy.
+pub(crate) fn end_stranded(state: &State, node: NodeId, wall: WallTime) -> Vec<Change> {
+    let ended = stranded_without(state, node).filter(|task| {
+        let is_removed = task.node.is_some_and(|own| state.node(own).is_none());
+        task.node == Some(node) || is_removed && is_fenced(state, task)
+    });
+    ended
+        .map(|task| orphaned(task.id, DECLARED_OFF, wall))
+        .collect()
 }
 
 /// Ends the tasks whose last lease has expired.
@@ -288,7 +361,7 @@ pub(super) fn end_expired(draft: &mut Draft<'_>) {
             revoked.id,
             revoked.lease_end.unwrap_or(earliest).max(earliest),
         );
-        let is_silent = may_be_prolonged(&draft.state, &revoked);
+        let is_silent = is_awaited(&draft.state, &revoked);
         if is_silent {
             // A session counts as open for this long after its last heartbeat.
             at = at.after(node_loss::period(&draft.state));

@@ -8,6 +8,7 @@ use skep_proto::unit::duration_text;
 
 use super::kind;
 use super::report::{Report, Subject};
+use crate::plan::fence;
 use crate::plan::standby::{self, VolumeSet};
 
 /// How long a refresh and a restart of one of its nodes may take, on top of two intervals.
@@ -70,9 +71,14 @@ fn available(report: &mut Report<'_>, service: &Service) -> bool {
             format!("to go on without later writes: {promote}"),
         )
     } else {
+        let later = match fence::later_writes(state, copy) {
+            Some(Duration::ZERO) => String::new(),
+            Some(time) => format!(", and perhaps {} of later writes", in_seconds(time)),
+            None => ", and its task may still be running and writing".to_owned(),
+        };
         (
             format!(
-                "volume {name} on {source} is out of reach; the standby copy on {host} lacks the last {gap} before that"
+                "volume {name} on {source} is out of reach; the standby copy on {host} lacks the last {gap} before that{later}"
             ),
             format!("wait for {source}, or go on without those writes: {promote}"),
         )

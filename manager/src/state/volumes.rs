@@ -575,7 +575,9 @@ impl State {
             .iter()
             .any(|name| self.promotion_into(node, name).is_some())
         {
-            return Some("waiting for its node to install the standby copy of its volume");
+            return Some(
+                "waiting for the old task to stop, and for its node to install the standby copy of its volume",
+            );
         }
         self.awaits_set_aside(task)
             .then_some("waiting for its node to set an outdated copy of its volume aside")

@@ -25,7 +25,11 @@ pub const STANDBY: ServiceOption = ServiceOption {
     value_name: "INTERVAL",
     values: &[],
     validate: |text| {
-        let error = || format!("expected on or a duration of at least 1s, not {text:?}");
+        let error = || {
+            format!(
+                "expected on or a duration of at least 1s, not {text:?}; --standby auto removes the copy"
+            )
+        };
         let is_valid = ON.contains(&text) || duration(text).is_some();
         is_valid.then_some(()).ok_or_else(error)
     },

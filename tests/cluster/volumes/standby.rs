@@ -399,7 +399,8 @@ fn a_database_with_a_standby_copy_outlives_its_daemon_its_link_to_the_leader_and
 #[ignore = "slow tier"]
 fn a_database_without_its_standby_copy_outlives_a_cut_and_gets_a_lease_with_the_next_copy() {
     let scene = sqlite();
-    let (cluster, lab) = (&scene.cluster, &scene.cluster.lab);
+    let cluster = &scene.cluster;
+    let lab = &cluster.lab;
     let keepers = |count: &str| {
         let command = "cat /proc/[0-9]*/comm 2>/dev/null | grep -c skep-leases || true";
         cluster.until("the lease has changed", || {
@@ -407,7 +408,7 @@ fn a_database_without_its_standby_copy_outlives_a_cut_and_gets_a_lease_with_the_
         });
     };
     keepers("1");
-    scene.ok("service update --label-rm skep.standby db");
+    scene.ok("service update --standby auto db");
     keepers("0");
     lab.cut("node-2").unwrap();
     let end = Instant::now() + LEASE + Duration::from_secs(5);
@@ -436,7 +437,8 @@ fn a_forced_promotion_waits_while_the_old_task_asks_for_its_lease() {
     scene.status_says("skep volume promote rows");
 
     std::thread::scope(|scope| {
-        let (cluster, end) = (&scene.cluster, Instant::now() + Duration::from_secs(8));
+        let cluster = &scene.cluster;
+        let end = Instant::now() + Duration::from_secs(5);
         scope.spawn(move || {
             cluster.until("the command has waited", || Instant::now() > end);
             lab.kill("node-2").unwrap();
@@ -444,6 +446,40 @@ fn a_forced_promotion_waits_while_the_old_task_asks_for_its_lease() {
         scene.ok("volume promote --force rows");
         assert!(Instant::now() > end);
     });
+    scene.commits_on("node-3");
+    assert_eq!(writers(&scene).len(), 2);
+}
+
+#[test]
+#[ignore = "slow tier"]
+fn a_database_in_the_lost_half_of_the_nodes_is_not_promoted_after_their_removal() {
+    let cluster = Cluster::up(SKEP, 1, 3);
+    load_sqlite(&cluster);
+    let scene = Scene::new(cluster, &SQLITE, "");
+    scene.refreshes("node-3");
+    for near in [MANAGER, "node-3"] {
+        for far in ["node-2", "node-4"] {
+            scene.cluster.lab.cut_between(near, far).unwrap();
+        }
+    }
+    scene.status_says("its task may still be running");
+    scene.cluster.until("it is removed", || {
+        scene.cluster.skep_output(MANAGER, "node rm node-2").code == 0
+    });
+    scene.cluster.until("the other one is needed", || {
+        let refused = scene.cluster.skep_output(MANAGER, "node rm node-4");
+        assert_ne!(refused.code, 0);
+        refused.err.contains("too few nodes")
+    });
+    scene.ok("node rm --force node-4");
+    let end = Instant::now() + LEASE * 2;
+    scene
+        .cluster
+        .until("a lease is over", || Instant::now() > end);
+    scene.fails("volume promote rows", "volume promote --force rows");
+
+    scene.cluster.lab.kill("node-2").unwrap();
+    scene.ok("volume promote --force rows");
     scene.commits_on("node-3");
     assert_eq!(writers(&scene).len(), 2);
 }

@@ -410,6 +410,37 @@ fn the_writer_of_a_share_is_replaced_only_once_it_has_certainly_stopped() {
 }
 
 #[test]
+fn the_removal_of_its_node_does_not_end_the_lease_of_the_writer_of_a_share() {
+    let mut bench = placed(3, 1, mounting(NFS));
+    bench.converge();
+    let old = bench.only();
+    let data = TaskData {
+        mounts: Vec::new(),
+        lease: bench.data_of(&old).lease.map(|lease| lease.report),
+    };
+    bench.operate(VolumeOperation::TaskData(old.id, data));
+    bench.session(1, SessionState::Silent);
+    bench.at(1_000);
+    let node = NodeId::new(1);
+    let version = bench.state.node(node).unwrap().version;
+    bench.put(skep_manager::state::Change::DeleteNode { node, version });
+    bench.at(2_000);
+    bench.at(200_000);
+    assert!(!bench.state.task(old.id).unwrap().status.state.ended());
+
+    for node in bench.seen.nodes.values_mut().skip(1) {
+        node.is_steady = true;
+    }
+    bench.at(210_000);
+    assert!(
+        bench
+            .state
+            .task(old.id)
+            .is_none_or(|task| task.status.state.ended())
+    );
+}
+
+#[test]
 fn a_failed_image_that_has_had_an_anonymous_volume_is_not_rolled_back() {
     for is_written in [true, false] {
         let mut bench = placed(2, 1, |spec| {

@@ -252,6 +252,56 @@ fn a_witness_that_was_removed_after_the_cut_may_still_prolong_the_lease() {
 }
 
 #[test]
+fn the_removal_of_a_lost_half_of_the_nodes_ends_no_lease() {
+    let (mut world, task) = leased_world();
+    join(&mut world, 4);
+    confirm_lease(&mut world, task);
+    for node in [2, 3] {
+        let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
+        (seen.session, seen.is_steady) = (SessionState::Open, true);
+    }
+    world.turn(1, NodeState::Down);
+    world.turn(4, NodeState::Down);
+    let stranded =
+        |world: &World, node| fence::stranded_without(&world.state, NodeId::new(node)).count();
+
+    for (node, needs_force) in [(1, false), (4, true)] {
+        assert_eq!(stranded(&world, node) > 0, needs_force, "{node}");
+        let removed = world.state.node(NodeId::new(node)).unwrap().clone();
+        assert!(fence::end_stranded(&world.state, removed.id, world.facts.wall).is_empty());
+        world.change(Change::DeleteNode {
+            node: removed.id,
+            version: removed.version,
+        });
+        world.run(60);
+        assert!(!world.state.task(task).unwrap().status.state.ended());
+    }
+    let copy = standby::promotable(&world.state, "rows").unwrap();
+    assert!(fence::unstoppable_writer(&world.state, copy).is_some());
+    promote(&mut world);
+    assert!(world.state.task(task).unwrap().status.state.ended());
+}
+
+#[test]
+fn the_stated_loss_covers_the_time_in_which_the_task_had_its_lease() {
+    let (mut world, task) = leased_world();
+    let later =
+        |world: &World| fence::later_writes(&world.state, world.state.standbys().next().unwrap());
+    for node in [2, 3] {
+        let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
+        (seen.session, seen.is_steady) = (SessionState::Open, true);
+    }
+    world.liveness.leases.insert(task);
+    world.turn(1, NodeState::Down);
+    world.run(50);
+    assert_eq!(later(&world), None);
+
+    world.liveness.leases.clear();
+    world.run(100);
+    assert!((50..55).contains(&later(&world).unwrap().as_secs()));
+}
+
+#[test]
 fn a_drain_ends_a_leased_task_only_once_no_witness_can_prolong_it() {
     for (steady, has_expired) in [(&[2][..], false), (&[2, 3], true)] {
         let (mut world, _) = leased_world();

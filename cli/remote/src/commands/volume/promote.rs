@@ -20,6 +20,8 @@ use crate::output;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The lease of the old task ends within half of this, and the node only renames some directories.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The leader needs a third of this to see that a machine has just been switched off.
+const FORCED_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) async fn run(
     client: &Client,
@@ -30,11 +32,20 @@ pub(super) async fn run(
     let response = promote(client, &name, force).await?;
     let node = &response.node;
     if let Some(captured) = response.captured_ms {
-        let gap = duration_text(Duration::from_secs(response.gap_ms.div_ceil(1000)));
-        let loss = match response.source.as_str() {
+        let text = |ms: u64| duration_text(Duration::from_secs(ms.div_ceil(1000)));
+        let mut loss = match response.source.as_str() {
             "" => String::new(),
-            source => format!(", which is {gap} before {source} was lost"),
+            source => format!(
+                ", which is {} before {source} was lost",
+                text(response.gap_ms)
+            ),
         };
+        if response.later_ms > 0 {
+            loss += &format!(
+                ". Its task may have written for {} more",
+                text(response.later_ms)
+            );
+        }
         output::notice(&format!(
             "The standby copy of {} on {node} has all writes before {}{loss}.",
             response.volumes.join(", "),
@@ -75,9 +86,9 @@ async fn promote(
     let mut waits_since = None;
     loop {
         let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
-        if !response.is_deferred {
+        let Some(reason) = &response.deferral else {
             return Ok(response);
-        }
+        };
 
         let source = &response.source;
         let since = waits_since.get_or_insert_with(|| {
@@ -86,11 +97,8 @@ async fn promote(
             ));
             Instant::now()
         });
-        ensure!(
-            since.elapsed() < TIMEOUT,
-            "nothing was changed: the task on {source} still reaches other nodes, or too few nodes are up to rule that out; \
-             switch that machine off, and run: skep volume promote --force {name}"
-        );
+        let timeout = if force { FORCED_TIMEOUT } else { TIMEOUT };
+        ensure!(since.elapsed() < timeout, "nothing was changed: {reason}");
         sleep(POLL_INTERVAL).await;
     }
 }

@@ -498,10 +498,8 @@ async fn an_ended_lease_kills_nothing_and_only_a_later_one_begins_again() {
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
     let now =
         std::time::Duration::from_secs_f64(uptime.split(' ').next().unwrap().parse().unwrap());
-    let (length, step) = (
-        std::time::Duration::from_secs(4),
-        std::time::Duration::from_millis(1),
-    );
+    let length = std::time::Duration::from_secs(4);
+    let step = std::time::Duration::from_millis(1);
     container.lease_late(now + length).await.unwrap();
     container.end_lease(now + length).await.unwrap();
     container.lease_late(now + length).await.unwrap_err();
