@@ -286,20 +286,17 @@ impl Node {
                     Err(error) => failures.push(error),
                 }
             }
-            let rest = store.forget_leases().and_then(|()| store.collect());
-            let rest = rest.map_err(|error| failures.push(error));
-            Ok::<_, ImageError>((gone, rest.unwrap_or_default().bytes, failures))
+            failures.extend(store.forget_leases().err());
+            let freed = store.collect().map_err(|error| failures.push(error));
+            Ok::<_, ImageError>((gone, freed.unwrap_or_default().bytes, failures))
         });
-        let (gone, rest, failures) = pruned.await?;
+        let (gone, reclaimed, failures) = pruned.await?;
         let deleted = Vec::from_iter(gone.iter().filter_map(|it| it.deleted));
         let untagged = if deleted.is_empty() {
             Ok(())
         } else {
             within_untag_timeout(self.untag_pruned(&deleted)).await
         };
-        let sum = gone
-            .iter()
-            .fold(rest, |sum, one| sum.saturating_add(one.reclaimed));
         self.images_changed().await;
         let (removed, failed) = (gone.len(), failures.len());
         if let Some(first) = failures.into_iter().next() {
@@ -308,7 +305,7 @@ impl Node {
         }
         Ok(PrunedImages {
             removals: gone,
-            reclaimed: sum,
+            reclaimed,
             warning: untagged
                 .err()
                 .map(|error| names_left("the names of the pruned images", &error)),
@@ -388,7 +385,7 @@ impl Node {
     }
 }
 
-/// Removes an image if the options of a prune select it. Blocks.
+/// Removes an image if the options of a prune select it. Its parts are collected later. Blocks.
 fn prune_image(
     store: &Store,
     image: &StoredImage,
@@ -400,11 +397,11 @@ fn prune_image(
     {
         return Ok(None);
     }
-    let pruned = store.prune_image(&image.digest, all)?;
-    Ok(pruned.map(|(untagged, freed)| ImageRemoval {
+    let pruned = store.prune_record(&image.digest, all)?;
+    Ok(pruned.map(|untagged| ImageRemoval {
         untagged,
         deleted: Some(image.digest),
-        reclaimed: freed.bytes,
+        reclaimed: 0,
         warning: None,
     }))
 }

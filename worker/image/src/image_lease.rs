@@ -53,6 +53,19 @@ impl Store {
         digest: &Digest,
         named_too: bool,
     ) -> Result<Option<(Vec<String>, Collected)>, ImageError> {
+        let names = self.prune_record(digest, named_too)?;
+        names.map(|names| Ok((names, self.collect()?))).transpose()
+    }
+
+    /// Like [`Self::prune_image`], but leaves the parts to one collection after many images: each reads the whole store.
+    ///
+    /// # Errors
+    /// Fails if its record cannot be removed.
+    pub fn prune_record(
+        &self,
+        digest: &Digest,
+        named_too: bool,
+    ) -> Result<Option<Vec<String>>, ImageError> {
         // Leases are taken under this lock, and a name is written under a lease.
         let mut keep = self.keep();
         if keep.image_leases.contains(digest) {
@@ -68,8 +81,7 @@ impl Store {
             }
             removed => removed?,
         }
-        drop(keep);
-        Ok(Some((names, self.collect()?)))
+        Ok(Some(names))
     }
 }
 
@@ -77,6 +89,22 @@ impl Store {
 mod tests {
     use super::super::samples::{Sample, Tar};
     use super::*;
+
+    #[test]
+    fn one_collection_frees_the_parts_of_many_pruned_images() {
+        let fixture = super::super::samples::TestStore::new();
+        let store = &fixture.store;
+        for name in ["one", "two", "three"] {
+            let layer = Tar::new().file(name, b"text").done();
+            let sample = Sample::compressed(std::slice::from_ref(&layer), <[u8]>::to_vec);
+            let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
+            store.load(&mut archive.as_slice()).unwrap();
+        }
+        for image in store.images() {
+            store.prune_record(&image.digest, true).unwrap();
+        }
+        assert_eq!(store.collect().unwrap().layers, 3);
+    }
 
     #[test]
     fn a_new_image_is_not_pruned_before_its_lease_ends() {
