@@ -83,7 +83,7 @@ impl Bench {
             "mkdir -p root/bin root/tmp; cp {} root/bin; root/bin/busybox --list | grep -vx busybox | xargs -I% ln -s busybox root/bin/%
             tar -C root -cf root.tar .; skep image import root.tar $BOX
             skep service create -q --name warm --mode global-job $BOX true; skep service rm warm
-            skep dashboard -p 0 >dashboard.log 2>&1 </dev/null &
+            (exec {name} dashboard -p 0) >dashboard.log 2>&1 </dev/null &
             until grep -q http dashboard.log; do sleep 0.1; done",
             busybox.display()
         ))?;

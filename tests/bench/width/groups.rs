@@ -14,7 +14,7 @@ pub(super) const GROUPS: &[Group] = &[
         name: "services",
         usual: 15,
         unit: "running services",
-        steps: r#"0 (services $N 1 "command: [sh, -c, 'seq 20; exec sleep 9999']"; wide) >app.yml
+        steps: r#"0 { services $N 1 "command: [sh, -c, 'seq 20; exec sleep 9999']"; wide; } >app.yml
 1 skep stack deploy -c app.yml app
 1 sleep 3 # idle
 3 skep status || test $? = 1
@@ -84,7 +84,7 @@ pub(super) const GROUPS: &[Group] = &[
         usual: 30,
         unit: "secrets and as many configs",
         steps: r#"0 each $N 'echo one >f$n'; services 1 1 "command: [sleep, '9999'], secrets: [$(seq -s, -f f%g $N)], configs: [$(seq -s, -f c%g $N)]" >app.yml
-0 (echo secrets:; each $N 'echo "  f$n: {file: f$n}"'; echo configs:; each $N 'echo "  c$n: {file: f$n}"') >>app.yml
+0 { echo secrets:; each $N 'echo "  f$n: {file: f$n}"'; echo configs:; each $N 'echo "  c$n: {file: f$n}"'; } >>app.yml
 1 skep stack deploy -c app.yml app # new
 3 skep stack deploy -c app.yml app # unchanged
 3 skep secret ls
@@ -99,7 +99,7 @@ pub(super) const GROUPS: &[Group] = &[
         name: "networks",
         usual: 10,
         unit: "networks with one task each",
-        steps: r#"0 (services $N 1 'command: [sleep, "9999"], networks: [n%n]'; echo networks:; each $N 'echo "  n$n: {}"') >app.yml
+        steps: r#"0 { services $N 1 'command: [sleep, "9999"], networks: [n%n]'; echo networks:; each $N 'echo "  n$n: {}"'; } >app.yml
 1 skep stack deploy -c app.yml app
 3 skep network ls
 3 engine /networks
@@ -141,7 +141,7 @@ pub(super) const GROUPS: &[Group] = &[
         name: "jobs",
         usual: 30,
         unit: "scheduled jobs",
-        steps: r#"0 (services $N 1 'command: [echo], x-skep: {schedule: "0 3 29 2 *"}' | sed 's/deploy: .*ms}}/deploy: {mode: replicated-job}/'; wide) >app.yml
+        steps: r#"0 { services $N 1 'command: [echo], x-skep: {schedule: "0 3 29 2 *"}' | sed 's/deploy: .*ms}}/deploy: {mode: replicated-job}/'; wide; } >app.yml
 1 skep stack deploy -c app.yml app
 3 skep job ls
 3 dashboard jobs
