@@ -108,13 +108,18 @@ impl Control {
             )));
         }
         let stranded = fence::stranded_without(&state, node.id).next();
-        if let Some(lost) = stranded.filter(|_| !force).and_then(|task| task.node) {
-            let lost = state
-                .node(lost)
-                .map_or("a removed node", |lost| &lost.description.hostname);
+        if let Some(task) = stranded.filter(|_| !force) {
+            let service = state
+                .service(task.service)
+                .map_or("", |service| &service.spec.name);
+            let lost = task.node.and_then(|lost| state.node(lost));
+            let lost = lost.map_or("the node that was removed before", |lost| {
+                &lost.description.hostname
+            });
             return Err(Status::failed_precondition(format!(
-                "without {name}, too few nodes would be left to tell when a task on {lost} has stopped writing; \
-                 make sure that the task's machine is off, and use --force"
+                "without {name}, too few nodes would be left to tell when {service}.{} has stopped writing; \
+                 make sure that {lost} is off, and use --force",
+                task.slot
             )));
         }
 

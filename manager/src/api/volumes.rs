@@ -129,7 +129,8 @@ impl VolumeUsers for Control {
 
 /// Returns what a user can do if the old task is never seen to stop.
 fn deferral(state: &State, copy: &Standby, name: &str, is_on: bool) -> String {
-    let source = state.host(copy.source);
+    let source =
+        (state.node(copy.source)).map_or("the removed node", |node| &node.description.hostname);
     if is_on {
         return format!(
             "the task on {source} is still running, and renews its lease; start the daemon there, or switch that machine off"

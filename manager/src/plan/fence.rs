@@ -143,11 +143,9 @@ pub(crate) fn writers<'a>(
 /// Whether a promotion is to wait for a lease that ends by itself. That of a fenced task, or of one whose node only has a disk
 /// fault, ends only after the promotion.
 pub fn awaits_lease(state: &State, standby: &Standby) -> bool {
-    let is_silent = state.node(standby.source).is_some_and(|node| {
-        state.is_down(node.id)
-            && node.spec.availability != Availability::Drain
-            && node.description.disk_fault.is_empty()
-    });
+    let source = state.node(standby.source);
+    let is_silent =
+        source.is_none_or(|node| state.is_down(node.id) && node.description.disk_fault.is_empty());
     is_silent
         && writers(state, standby).any(|task| is_leased(state, task) && !is_fenced(state, task))
 }

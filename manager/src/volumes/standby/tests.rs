@@ -275,6 +275,10 @@ fn the_removal_of_a_lost_half_of_the_nodes_ends_no_lease() {
         });
         world.run(60);
         assert!(!world.state.task(task).unwrap().status.state.ended());
+        assert!(fence::awaits_lease(
+            &world.state,
+            world.state.standbys().next().unwrap()
+        ));
     }
     let copy = standby::promotable(&world.state, "rows").unwrap();
     assert!(fence::unstoppable_writer(&world.state, copy).is_some());

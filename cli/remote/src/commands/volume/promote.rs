@@ -90,11 +90,8 @@ async fn promote(
             return Ok(response);
         };
 
-        let source = &response.source;
         let since = waits_since.get_or_insert_with(|| {
-            output::notice(&format!(
-                "Waiting until the task on {source} has certainly stopped."
-            ));
+            output::notice("Waiting until the old task has certainly stopped.");
             Instant::now()
         });
         let timeout = if force { FORCED_TIMEOUT } else { TIMEOUT };
@@ -153,8 +150,7 @@ async fn installed(
             "it is down".to_owned()
         } else if copy.error.is_empty() && promotion.has_writer {
             format!(
-                "a task on {} may still write; if that machine is off: skep volume promote --force {name}",
-                promotion.source
+                "the old task may still write; if its machine is off: skep volume promote --force {name}"
             )
         } else {
             copy.error
