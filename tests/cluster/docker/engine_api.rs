@@ -182,6 +182,7 @@ fn the_docker_client_forms_and_runs_a_cluster() {
 
     let failed: Vec<&str> = [
         swarm.failure_of(statuses),
+        swarm.failure_of(objects::large_configs),
         swarm.failure_of(objects::services),
         swarm.failure_of(objects::skep_settings_survive),
         swarm.failure_of(objects::specs_are_shown_as_written),

@@ -6,14 +6,14 @@ use super::Swarm;
 
 const RUNNING: &str = "docker service ps -q -f desired-state=running";
 
-fn lists_large_configs(swarm: &Swarm) {
+pub fn large_configs(swarm: &Swarm) {
     // Three of these exceed the content that one list of the managers has.
     let listed = swarm.run(
         "for n in 1 2 3; do yes | head -c 900000 | docker config create large-$n - >/dev/null; done
-         curl -s --unix-socket /run/skep/docker.sock http://localhost/configs | grep -o '\"Data\":\"[^\"]' | wc -l
+         curl -s --unix-socket /run/skep/docker.sock http://localhost/configs | grep -o '\"Data\":\"eQp5' | wc -l
          docker config rm large-1 large-2 large-3 >/dev/null",
     );
-    assert_eq!(listed, "4");
+    assert_eq!(listed, "3");
 }
 
 pub fn services(swarm: &Swarm) {
@@ -29,7 +29,6 @@ pub fn services(swarm: &Swarm) {
         "2/2 *:8080->80/tcp"
     );
     swarm.prints("docker service inspect --pretty web", "MODE=one");
-    lists_large_configs(swarm);
     let vip =
         swarm.run("docker service inspect -f '{{range .Endpoint.VirtualIPs}}{{.Addr}}{{end}}' web");
     assert!(
