@@ -134,6 +134,41 @@ pub fn measure() -> anyhow::Result<Vec<Line>> {
     Ok(lines)
 }
 
+/// Times what is bound by the start of restic, in turn with restic alone. Needs micromamba.
+pub fn measure_unchanged() -> anyhow::Result<Vec<Line>> {
+    let directory = tempfile::tempdir_in(packages::cache())?;
+    let files = directory.path().display().to_string();
+    let cluster = set_up(&files, "ext4", 10)?;
+    let skep = cluster.lab.program()?.display().to_string();
+    let restic =
+        format!("restic -q -r {files}/repository -p {files}/key --cache-dir {files}/cache");
+
+    let mut lines = Vec::new();
+    for (what, ours, theirs) in [
+        (
+            "backup of 50 MiB that have not changed",
+            "backup now db",
+            format!("backup {VOLUMES}/rows/_data"),
+        ),
+        ("`backup ls`", "backup ls", "snapshots --no-lock".to_owned()),
+    ] {
+        let round = |_| {
+            let ours = run(&cluster, &format!("{skep} {ours}"))?.1;
+            anyhow::Ok((ours, run(&cluster, &format!("{restic} {theirs}"))?.1))
+        };
+        let (ours, theirs) = (0..7).map(round).collect::<anyhow::Result<_>>()?;
+        let (ours, theirs) = (Times::new(ours), Times::new(theirs));
+        lines.push(line(
+            what.to_owned(),
+            &ours,
+            &theirs,
+            "restic alone",
+            "≤ 1.3 ×",
+        ));
+    }
+    Ok(lines)
+}
+
 fn line(what: String, measured: &Times, floor: &Times, name: &str, goal: &'static str) -> Line {
     Line {
         what,

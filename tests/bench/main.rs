@@ -84,6 +84,7 @@ const FIGURES: &[&str] = &[
     "big-context",
     "backups",
     "backup-pause",
+    "backup-unchanged",
     "standby-ext4",
     "standby-xfs",
     LONG,
@@ -254,6 +255,9 @@ async fn several_nodes(
     }
     if selected("backup-pause") {
         lines.extend(backups::measure_pause().context("backup-pause")?);
+    }
+    if selected("backup-unchanged") {
+        lines.extend(backups::measure_unchanged().context("backup-unchanged")?);
     }
     for file_system in ["ext4", "xfs"] {
         if selected(&format!("standby-{file_system}")) {

@@ -25,6 +25,11 @@ use super::store::{Store, StoredImage, entries};
 /// How long the data of an interrupted fetch is kept for the next attempt.
 const LEASE_TTL: Duration = Duration::from_secs(24 * 3600);
 const LEASE_VERSION: u32 = 1;
+/// So many parts are removed after one look at all images.
+const PARTS_PER_LOCK: usize = 256;
+
+/// The names of the blobs and of the layers in use.
+type Kept = (BTreeSet<String>, BTreeSet<String>);
 
 /// Garbage collection roots other than complete images.
 #[derive(Debug, Default)]
@@ -279,15 +284,11 @@ impl Store {
             return Ok(collected);
         };
         let mut failures = Vec::new();
-        let mut is_removed =
-            |result: Result<bool, _>| result.map_err(|it| failures.push(it)) == Ok(true);
-        for path in self.unneeded("blobs/sha256", &blobs)? {
-            let size = fs::metadata(&path).map_or(0, |about| about.len());
-            if is_removed(self.take_away(&path, |kept| &kept.0)) {
-                collected.blobs += 1;
-                collected.bytes = collected.bytes.saturating_add(size);
-            }
-        }
+        let unneeded = self.unneeded("blobs/sha256", &blobs)?;
+        let sizes = self.take_away(&unneeded, |kept| kept.0, &mut failures);
+        collected.blobs = sizes.len();
+        collected.bytes = sizes.into_iter().fold(0, u64::saturating_add);
+
         let unneeded = match self.used_and_lost() {
             None => self.unneeded("layers", &layers)?,
             Some((task, image)) => {
@@ -295,25 +296,23 @@ impl Store {
                 Vec::new()
             }
         };
-        for path in unneeded {
-            if is_removed(self.take_away(&path, |kept| &kept.1)) {
-                collected.layers += 1;
-            }
-        }
+        collected.layers = self
+            .take_away(&unneeded, |kept| kept.1, &mut failures)
+            .len();
+
         for path in self.unneeded("gzip", &blobs)? {
-            is_removed(remove_file(&path).map(|()| true));
+            failures.extend(remove_file(&path).err());
         }
-        for path in self.unneeded("partial", &blobs)? {
-            if is_removed(self.take_away(&path, |kept| &kept.0)) {
-                collected.blobs += 1;
-            }
-        }
+        let unneeded = self.unneeded("partial", &blobs)?;
+        collected.blobs += self
+            .take_away(&unneeded, |kept| kept.0, &mut failures)
+            .len();
         failures.into_iter().next().map_or(Ok(collected), Err)
     }
 
     /// Returns the names of the blobs and layers in use. Returns `None` while an archive is loading, since its parts
     /// are not referenced yet; the collection then runs after the load.
-    fn kept_now(&self) -> Option<(BTreeSet<String>, BTreeSet<String>)> {
+    fn kept_now(&self) -> Option<Kept> {
         let mut keep = self.keep();
         if keep.loading > 0 {
             keep.wanted = true;
@@ -345,38 +344,63 @@ impl Store {
         Ok(found)
     }
 
-    /// Removes one part if it is still unreferenced, checked under the lock. A directory is renamed under the lock and
-    /// deleted afterwards.
+    /// Removes those parts that are still unreferenced, and returns the size of each.
     fn take_away(
         &self,
-        path: &Path,
-        of: impl Fn(&(BTreeSet<String>, BTreeSet<String>)) -> &BTreeSet<String>,
-    ) -> Result<bool, ImageError> {
-        let Some(name) = path.file_name().and_then(|name| name.to_str()) else {
-            return Ok(false);
+        paths: &[PathBuf],
+        of: fn(Kept) -> BTreeSet<String>,
+        failures: &mut Vec<ImageError>,
+    ) -> Vec<u64> {
+        let remove = |away: PathBuf| {
+            let size = fs::metadata(&away).map_or(0, |about| about.len());
+            files::remove_tree(&away)
+                .inspect_err(|_| cleanup::start(vec![away.clone()], tree::remove))
+                .map(|()| size)
         };
-        let away = files::fresh_name(&self.scratch());
-        {
-            let mut keep = self.keep();
-            if keep.loading > 0 {
-                keep.wanted = true;
-                return Ok(false);
-            }
-            if of(&self.kept(&keep)).contains(name) {
-                return Ok(false);
-            }
-            match files::change_name(path, |path| fs::rename(path, &away)) {
-                Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(false),
-                other => other.doing("remove", path)?,
+        let mut sizes = Vec::new();
+        for batch in paths.chunks(PARTS_PER_LOCK) {
+            for moved in self.move_away(batch, of) {
+                match moved.and_then(remove) {
+                    Ok(size) => sizes.push(size),
+                    Err(error) => failures.push(error),
+                }
             }
         }
-        files::remove_tree(&away)
-            .inspect_err(|_| cleanup::start(vec![away.clone()], tree::remove))?;
-        Ok(true)
+        sizes
     }
 
-    /// Returns the names of the blobs and layers in use.
-    fn kept(&self, keep: &GcRoots) -> (BTreeSet<String>, BTreeSet<String>) {
+    /// Renames the unreferenced parts under the lock, so that they can be deleted without it.
+    fn move_away(
+        &self,
+        paths: &[PathBuf],
+        of: fn(Kept) -> BTreeSet<String>,
+    ) -> Vec<Result<PathBuf, ImageError>> {
+        let mut keep = self.keep();
+        if keep.loading > 0 {
+            keep.wanted = true;
+            return Vec::new();
+        }
+
+        let kept = of(self.kept(&keep));
+        let is_unneeded = |path: &&PathBuf| {
+            let name = path.file_name().and_then(|name| name.to_str());
+            name.is_some_and(|name| !kept.contains(name))
+        };
+        let rename = |path: &PathBuf| {
+            let away = files::fresh_name(&self.scratch());
+            match files::change_name(path, |path| fs::rename(path, &away)) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+                other => Some(other.doing("remove", path).map(|()| away)),
+            }
+        };
+        paths
+            .iter()
+            .filter(is_unneeded)
+            .filter_map(rename)
+            .collect()
+    }
+
+    fn kept(&self, keep: &GcRoots) -> Kept {
         let (mut blobs, mut layers) = (BTreeSet::new(), BTreeSet::new());
         for damage in keep.damaged.values() {
             blobs.extend(damage.blobs.iter().cloned());

@@ -90,20 +90,29 @@ mod tests {
     use super::super::samples::{Sample, Tar};
     use super::*;
 
-    #[test]
-    fn one_collection_frees_the_parts_of_many_pruned_images() {
+    /// Counts the allocations of a prune of `count` images beside as many that stay.
+    fn work_of_a_prune(count: usize) -> u64 {
         let fixture = super::super::samples::TestStore::new();
         let store = &fixture.store;
-        for name in ["one", "two", "three"] {
-            let layer = Tar::new().file(name, b"text").done();
+        for number in 0..2 * count {
+            let layer = Tar::new().file(&number.to_string(), b"text").done();
             let sample = Sample::compressed(std::slice::from_ref(&layer), <[u8]>::to_vec);
             let archive = sample.oci_archive(|blob| Some(blob.to_vec()));
             store.load(&mut archive.as_slice()).unwrap();
         }
-        for image in store.images() {
-            store.prune_record(&image.digest, true).unwrap();
-        }
-        assert_eq!(store.collect().unwrap().layers, 3);
+        let counted = allocation_counter::measure(|| {
+            for image in store.images().iter().take(count) {
+                store.prune_record(&image.digest, true).unwrap();
+            }
+            assert_eq!(store.collect().unwrap().layers, count);
+        });
+        counted.count_total
+    }
+
+    #[test]
+    fn a_prune_grows_no_faster_than_the_store() {
+        let (few, many) = (work_of_a_prune(3), work_of_a_prune(30));
+        assert!(many <= 12 * few, "{many} allocations against {few}");
     }
 
     #[test]

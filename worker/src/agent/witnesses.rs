@@ -241,8 +241,9 @@ async fn end_unneeded<E: TaskRuntime, K: Kernel>(agent: &Agent<E, K>) {
         let end = |task: TaskId| async move { (task, agent.exec().end_lease(task, until).await) };
         let requests = Vec::from_iter(ending.keys().copied().map(end));
         for (task, result) in futures_util::future::join_all(requests).await {
-            if result.is_ok() {
-                ending.remove(&task);
+            match result {
+                Ok(()) => drop(ending.remove(&task)),
+                Err(error) => tracing::debug!(task.id = %task, %error, "cannot end a lease"),
             }
         }
         if !ending.is_empty() {
