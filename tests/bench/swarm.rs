@@ -40,6 +40,8 @@ struct Engine {
     host: String,
     image: String,
     script: &'static str,
+    /// Flags of `service create` that only this engine has.
+    flags: &'static str,
     /// The file to which its containers append.
     count: PathBuf,
     /// The node's `/proc`.
@@ -55,6 +57,7 @@ impl Engine {
             host: format!("unix://{}", file(socket)?.display()),
             image: IMAGE.to_owned(),
             script: SCRIPT,
+            flags: "",
             count: file(SHARED)?.join("count"),
             processes: file("/proc")?,
         })
@@ -91,8 +94,8 @@ impl Engine {
         let network = if on_overlay { "--network bench" } else { "" };
         let mut create = self.command(&format!(
             "service create -d --no-resolve-image --name timed --replicas {replicas} --stop-signal KILL \
-             --mount type=bind,src={SHARED},dst=/shared {network} {} /busybox sh -c",
-            self.image
+             --mount type=bind,src={SHARED},dst=/shared {network} {} {} /busybox sh -c",
+            self.flags, self.image
         ));
         create.arg(self.script).stdout(Stdio::null());
         // At most half a percent of the shortest time.
@@ -161,12 +164,13 @@ fn with_overlay(engine: Engine) -> anyhow::Result<Engine> {
 }
 
 fn skep(cluster: &Cluster) -> anyhow::Result<Engine> {
-    let skep = Engine::new(
+    let mut skep = Engine::new(
         cluster,
         NODE,
         cluster::program()?.into(),
         "/run/skep/skep.sock",
     )?;
+    skep.flags = "--volume-writers many";
     let file = tempfile::NamedTempFile::new()?;
     let image = images::OciImage::new(vec![busybox_layer()?], json!({}));
     fs::write(&file, image.archive(IMAGE))?;
