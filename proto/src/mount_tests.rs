@@ -142,3 +142,28 @@ fn the_short_form_of_a_tmpfs_means_the_long_one() {
     );
     assert!(tmpfs("/run:fast").is_err());
 }
+
+#[test]
+fn a_path_of_the_system_is_no_data_in_any_spelling() {
+    let has_data = |path| {
+        let mount = Mount {
+            source: bind(path, Propagation::default(), true),
+            target: "/data".to_owned(),
+            read_only: false,
+        };
+        mount.data_path() == Some(path)
+    };
+    for path in [
+        "/",
+        "//",
+        "/dev/",
+        "/dev/sda",
+        "/run//udev/./data",
+        "/etc/.",
+    ] {
+        assert!(!has_data(path), "{path}");
+    }
+    for path in ["/device", "/etc/app", "/run/dbus2", "/srv//dev/"] {
+        assert!(has_data(path), "{path}");
+    }
+}

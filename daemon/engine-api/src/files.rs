@@ -64,32 +64,41 @@ fn read(fields: DockerFields) -> Result<(FileSpec, Option<Vec<u8>>)> {
 
 pub async fn list(call: Call, kind: FileKind) -> Reply {
     let filters = call.filters(&["id", "name", "names", "label"])?;
+    let is_wanted = |file: &File| {
+        filters.prefix("id", &file.id.to_string())
+            && filters.prefix("name", &file.spec.name)
+            && filters.exact("names", &file.spec.name)
+            && filters.labels("label", &file.spec.labels)
+    };
+    ok(&listed(&call.backend, kind, is_wanted).await?)
+}
+
+async fn listed(
+    backend: &Backend,
+    kind: FileKind,
+    is_wanted: impl Fn(&File) -> bool,
+) -> Result<Vec<serde_json::Value>> {
     let request = wire::ListFilesRequest {
         kind: wire_kind(kind),
         stale: false,
         with_content: true,
     };
     let mut files = Vec::new();
-    for mut entry in call.backend.call(rpc::LIST_FILES, &request).await?.files {
+    for mut entry in backend.call(rpc::LIST_FILES, &request).await?.files {
         let file: File = wire::message(entry.file.take(), "file")?;
-        let id = file.id.to_string();
-        if !(filters.prefix("id", &id)
-            && filters.prefix("name", &file.spec.name)
-            && filters.exact("names", &file.spec.name)
-            && filters.labels("label", &file.spec.labels))
-        {
+        if !is_wanted(&file) {
             continue;
         }
         // Docker lists configs with their content, which may not have fitted.
         if kind == FileKind::Config && entry.content.is_none() {
-            entry = match get(&call.backend, kind, &id).await {
+            entry = match get(backend, kind, &file.id.to_string()).await {
                 Err(error) if error.status == StatusCode::NOT_FOUND => continue,
                 found => found?.1,
             };
         }
         files.push(skep_docker::file(&file, &entry));
     }
-    ok(&files)
+    Ok(files)
 }
 
 pub async fn inspect(call: Call, kind: FileKind) -> Reply {
@@ -178,4 +187,59 @@ pub async fn remove(call: Call, kind: FileKind) -> Reply {
     let removed = cluster::remove_when_released(&call.backend, &entry.services, &remove).await;
     removed.map_err(|error| phrase.start(error))?;
     empty(StatusCode::NO_CONTENT)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::body::Body;
+    use bytes::{BufMut, Bytes};
+    use http::{Extensions, HeaderMap, HeaderName, HeaderValue};
+    use http_body_util::{BodyExt, Full};
+    use prost::Message;
+    use skep_proto::ids::ConfigId;
+
+    use super::*;
+
+    /// Responds to any call as a manager with ten configs does to `ListFiles`.
+    fn respond(request: &[u8]) -> Body {
+        let request = wire::ListFilesRequest::decode(&request[5..]).unwrap();
+        let file = wire::StoredFile {
+            id: Some(FileId::Config(ConfigId::new(1)).into()),
+            spec: Some(wire::FileSpec::default()),
+            ..Default::default()
+        };
+        let entry = wire::FileEntry {
+            file: Some(file),
+            content: request.with_content.then(|| b"text".to_vec()),
+            ..Default::default()
+        };
+        let files = vec![entry; 10];
+        let message = wire::ListFilesAnswer { files }.encode_to_vec();
+
+        let mut frame = vec![0];
+        frame.put_u32(message.len().try_into().unwrap());
+        frame.extend(message);
+        let status = (HeaderName::from_static("grpc-status"), HeaderValue::from(0));
+        let trailers = std::future::ready(Some(Ok(HeaderMap::from_iter([status]))));
+        Body::new(Full::new(Bytes::from(frame)).with_trailers(trailers))
+    }
+
+    #[tokio::test]
+    async fn configs_are_listed_with_their_content_in_one_call() {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&calls);
+        let router = axum::Router::new().fallback(move |request: Bytes| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            std::future::ready(respond(&request))
+        });
+        let backend = Backend::new(router.into(), Extensions::new());
+
+        let configs = listed(&backend, FileKind::Config, |_| true).await.unwrap();
+        assert_eq!(configs.len(), 10);
+        assert_eq!(configs[9]["Spec"]["Data"], BASE64.encode(b"text"));
+        assert_eq!(calls.load(Ordering::Relaxed), 1);
+    }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -200,6 +200,8 @@ pub(super) struct Writer {
     /// The first time of the current segment, by series and caller.
     current: BTreeMap<(&'static str, String), u64>,
     unsynced: BTreeSet<PathBuf>,
+    /// The segment of the last entry and its inode, until it is synced.
+    open: Option<(File, u64)>,
     sync_due: Instant,
     lost: u64,
     expired_ns: u64,
@@ -211,6 +213,7 @@ impl Writer {
             directory,
             current: BTreeMap::new(),
             unsynced: BTreeSet::new(),
+            open: None,
             sync_due: Instant::now(),
             lost: 0,
             expired_ns: 0,
@@ -225,6 +228,7 @@ impl Writer {
         if self.is_synced() || Instant::now() < self.sync_due {
             return;
         }
+        self.open = None;
         for path in std::mem::take(&mut self.unsynced) {
             if let Err(error) = File::open(path).and_then(|file| file.sync_all())
                 && error.kind() != io::ErrorKind::NotFound
@@ -302,10 +306,9 @@ impl Writer {
         };
 
         let first_ns = self.current.entry((prefix, caller.clone())).or_default();
-        let length = path_of(*first_ns)
-            .metadata()
-            .map_or(SEGMENT_BYTES, |about| about.len());
-        if length >= SEGMENT_BYTES {
+        let segment = path_of(*first_ns).metadata().ok();
+        let segment = segment.filter(|about| about.len() < SEGMENT_BYTES);
+        if segment.is_none() {
             *first_ns = nanos(SystemTime::now());
             self.expired_ns = 0;
             fs::DirBuilder::new()
@@ -315,18 +318,26 @@ impl Writer {
             self.unsynced.insert(self.directory.clone());
         }
 
-        let path = path_of(*first_ns);
-        let mut file = File::options()
-            .append(true)
-            .create(true)
-            .mode(0o600)
-            .open(&path)?;
-        self.unsynced.insert(path);
-        let end = file.metadata()?.len();
+        let open = segment.zip(self.open.take());
+        let (file, about) = match open.filter(|(about, (_, inode))| about.ino() == *inode) {
+            Some((about, (file, _))) => (file, about),
+            None => {
+                let path = path_of(*first_ns);
+                let file = File::options()
+                    .append(true)
+                    .create(true)
+                    .mode(0o600)
+                    .open(&path)?;
+                self.unsynced.insert(path);
+                let about = file.metadata()?;
+                (file, about)
+            }
+        };
+        let (file, _) = self.open.insert((file, about.ino()));
         let line = serde_json::to_string(entry)? + "\n";
         // Half a line would spoil the next one.
         file.write_all(line.as_bytes())
-            .inspect_err(|_| drop(file.set_len(end)))
+            .inspect_err(|_| drop(file.set_len(about.len())))
     }
 }
 
@@ -474,6 +485,25 @@ mod tests {
                 .is_empty()
         );
         assert!(results(path, 9, None).is_empty());
+    }
+
+    #[test]
+    fn a_segment_is_opened_once_unless_it_is_removed() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit");
+        let mut writer = Writer::new(path.clone());
+        let entry = || Entry::new("anna@a", "exec", "web", Outcome::Accepted);
+        writer.append(&entry());
+
+        // Each opening notes the segment again.
+        writer.unsynced.clear();
+        writer.append(&entry());
+        assert!(writer.unsynced.is_empty());
+        assert_eq!(results(&path, 9, None).len(), 2);
+
+        fs::remove_dir_all(&path).unwrap();
+        writer.append(&entry());
+        assert_eq!(results(&path, 9, None).len(), 1);
     }
 
     /// A daemon would remove these entries for their age, so only the files are read.

@@ -168,10 +168,12 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
             .and_then(|record| record.users.get(&user));
         binding.is_some_and(|binding| binding.writable && Some(binding.node) == task.node)
     };
-    let has_data = has_directories
-        && slot_volumes::owned_by_task(state, task)
+    // Most tasks need no answer, and each assignment asks for all tasks of its node.
+    let has_data = LazyCell::new(|| {
+        slot_volumes::owned_by_task(state, task)
             .iter()
-            .any(is_bound_here);
+            .any(is_bound_here)
+    });
     let has_run = |earlier: &Arc<Task>| {
         let mounts = service
             .templates
@@ -182,11 +184,11 @@ fn slot_data(state: &State, task: &Task, service: &Service, spec: &TaskSpec) -> 
             && mounts == Some(&spec.container.mounts)
     };
     SlotData {
-        is_only_writer: has_data && service.spec.is_single_writer(spec),
+        is_only_writer: has_directories && service.spec.is_single_writer(spec) && *has_data,
         is_new_writer: has_directories
-            && !has_data
             && service.spec.labels.contains_key(STACK_LABEL)
             && service.spec.options().volume_writers.is_none()
+            && !*has_data
             && !state.tasks_in(service.id, task.slot).any(has_run),
         keeps_anonymous: slot_volumes::keeps_anonymous(service),
         volumes: here

@@ -32,11 +32,7 @@ const CARRIER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the interface index of a device.
 pub(super) async fn index_of(handle: &Handle, name: &str) -> io::Result<u32> {
-    let request = LinkUnspec::new_with_name(name).build();
-    match get(handle, RouteNetlinkMessage::GetLink(request)).await? {
-        RouteNetlinkMessage::NewLink(link) => Ok(link.header.index),
-        _ => Err(io::Error::from(io::ErrorKind::InvalidData)),
-    }
+    handle.device_index(name).await
 }
 
 pub(super) async fn add_bridge(handle: &Handle, name: &str, mac: Mac, mtu: u32) -> io::Result<()> {
@@ -210,7 +206,12 @@ fn has_carrier(link: &LinkMessage) -> bool {
 /// Deletes a device. Succeeds if it does not exist.
 pub(super) async fn delete(handle: &Handle, name: &str) -> io::Result<()> {
     let link = LinkUnspec::new_with_name(name).build();
-    match change(handle, RouteNetlinkMessage::DelLink(link), 0).await {
+    let deleted = async {
+        // A deletion needs another thread, and each new interface starts with one that finds nothing.
+        get(handle, RouteNetlinkMessage::GetLink(link.clone())).await?;
+        change(handle, RouteNetlinkMessage::DelLink(link), 0).await
+    };
+    match deleted.await {
         Err(error) if error.raw_os_error() == Some(libc::ENODEV) => Ok(()),
         done => done,
     }

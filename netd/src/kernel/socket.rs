@@ -153,6 +153,12 @@ fn exchange(socket: &Socket, message: RouteNetlinkMessage, flags: u16) -> io::Re
 }
 
 impl Handle {
+    /// A netlink request would return all attributes of the device, which take longer to decode than most changes.
+    pub(super) async fn device_index(&self, name: &str) -> io::Result<u32> {
+        let socket = self.0.lock().await;
+        Ok(rustix::net::netdevice::name_to_index(&*socket, name)?)
+    }
+
     /// Sends a request that the kernel handles in microseconds.
     async fn quick(&self, message: RouteNetlinkMessage, flags: u16) -> io::Result<Responses> {
         exchange(&*self.0.lock().await, message, flags)

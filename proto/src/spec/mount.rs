@@ -1,7 +1,7 @@
 //! Container mounts. Names and defaults follow Docker.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// A mount in a container.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -82,8 +82,14 @@ impl Mount {
             return None;
         };
         let path = Path::new(source);
-        let is_of_system = SYSTEM_TREES.iter().any(|root| path.starts_with(root))
-            || SYSTEM_PATHS.iter().any(|known| path == Path::new(known));
+        // Each comparison of paths would parse both again.
+        let normal = PathBuf::from_iter(path.components());
+        let normal = normal.to_str()?;
+        let is_below = |root: &&str| {
+            let rest = normal.strip_prefix(root);
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        let is_of_system = SYSTEM_TREES.iter().any(is_below) || SYSTEM_PATHS.contains(&normal);
         let is_socket = path.extension().is_some_and(|end| end == "sock");
         (!is_of_system && !is_socket).then_some(source)
     }

@@ -114,6 +114,7 @@ pub(super) const GROUPS: &[Group] = &[
         usual: 100,
         unit: "volumes",
         steps: r#"1 engine "/volumes/create?[1-$N]" -d '{}'
+1 each $N 'skep volume create v$n'
 0 skep volume create rows
 3 skep volume ls
 3 skep volume ls --cluster

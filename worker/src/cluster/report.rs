@@ -3,7 +3,7 @@
 //! Only the latest status of each task is kept, so a slow manager causes no backlog. One report is in flight at a time;
 //! changes in the meantime go into the next.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::assignment::{Report, TaskData};
@@ -62,6 +62,8 @@ struct Inner {
 struct Tracked<K, V> {
     now: BTreeMap<K, V>,
     sent: BTreeMap<K, V>,
+    /// The keys whose current value is not the committed one.
+    differing: BTreeSet<K>,
 }
 
 impl<K, V> Default for Tracked<K, V> {
@@ -69,19 +71,39 @@ impl<K, V> Default for Tracked<K, V> {
         Self {
             now: BTreeMap::new(),
             sent: BTreeMap::new(),
+            differing: BTreeSet::new(),
         }
     }
 }
 
 impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
+    fn compare(&mut self, key: K) {
+        if self.now.get(&key) == self.sent.get(&key) {
+            self.differing.remove(&key);
+        } else {
+            self.differing.insert(key);
+        }
+    }
+
+    fn set(&mut self, key: K, value: V) {
+        self.now.insert(key, value);
+        self.compare(key);
+    }
+
+    fn remove(&mut self, key: K) {
+        self.now.remove(&key);
+        self.sent.remove(&key);
+        self.differing.remove(&key);
+    }
+
+    fn send_again(&mut self) {
+        self.sent.clear();
+        self.differing = self.now.keys().copied().collect();
+    }
+
     fn unsent(&self, bound: usize) -> Vec<(K, V)> {
-        let untold = self
-            .now
-            .iter()
-            .filter(|(key, value)| self.sent.get(key) != Some(value));
-        untold
-            .take(bound)
-            .map(|(key, value)| (*key, value.clone()))
+        let keys = self.differing.iter().take(bound);
+        keys.filter_map(|key| Some((*key, self.now.get(key)?.clone())))
             .collect()
     }
 
@@ -89,6 +111,7 @@ impl<K: Ord + Copy, V: PartialEq + Clone> Tracked<K, V> {
         for (key, value) in report {
             if self.now.contains_key(&key) {
                 self.sent.insert(key, value);
+                self.compare(key);
             }
         }
     }
@@ -117,7 +140,7 @@ impl Outbox {
 
     /// Sets the status of a task.
     pub fn task(&self, task: TaskId, status: TaskStatus) {
-        self.inner().tasks.now.insert(task, status.shortened());
+        self.inner().tasks.set(task, status.shortened());
         self.changed.notify_one();
     }
 
@@ -134,7 +157,10 @@ impl Outbox {
 
     /// Changes what is reported about the mounts of a task.
     pub(crate) fn edit_data(&self, task: TaskId, edit: impl FnOnce(&mut TaskData)) {
-        edit(self.inner().data.now.entry(task).or_default());
+        let mut inner = self.inner();
+        edit(inner.data.now.entry(task).or_default());
+        inner.data.compare(task);
+        drop(inner);
         self.changed.notify_one();
     }
 
@@ -150,10 +176,8 @@ impl Outbox {
     pub fn forget(&self, task: TaskId) {
         let mut inner = self.inner();
         inner.conditions.remove(&task);
-        inner.tasks.now.remove(&task);
-        inner.tasks.sent.remove(&task);
-        inner.data.now.remove(&task);
-        inner.data.sent.remove(&task);
+        inner.tasks.remove(task);
+        inner.data.remove(task);
     }
 
     pub(crate) fn status_of(&self, task: TaskId) -> Option<TaskStatus> {
@@ -169,18 +193,20 @@ impl Outbox {
 
     /// Returns whether managers have yet to commit the status of a task.
     pub(crate) fn has_uncommitted_tasks(&self) -> bool {
-        !self.inner().tasks.unsent(1).is_empty()
+        !self.inner().tasks.differing.is_empty()
     }
 
     /// Sets the revisions of all programmed networks.
     pub fn networks(&self, revisions: impl IntoIterator<Item = (NetworkId, u64)>) {
         let now: BTreeMap<_, _> = revisions.into_iter().collect();
         let mut inner = self.inner();
-        inner
-            .networks
-            .sent
-            .retain(|network, _| now.contains_key(network));
-        inner.networks.now = now;
+        let known = Vec::from_iter(inner.networks.now.keys().copied());
+        for gone in known.into_iter().filter(|id| !now.contains_key(id)) {
+            inner.networks.remove(gone);
+        }
+        for (network, revision) in now {
+            inner.networks.set(network, revision);
+        }
         drop(inner);
         self.changed.notify_one();
     }
@@ -263,7 +289,7 @@ impl Outbox {
     pub fn begin(&self, images: Vec<Digest>) {
         let mut inner = self.inner();
         inner.in_flight = None;
-        inner.networks.sent.clear();
+        inner.networks.send_again();
         inner.images = images.clone();
         inner.images_sent = Some(images);
         inner.taken_sent.clear();
@@ -277,8 +303,8 @@ impl Outbox {
     /// there, so a finished task would otherwise count as running forever.
     pub(crate) fn tell_anew(&self) {
         let mut inner = self.inner();
-        inner.tasks.sent.clear();
-        inner.data.sent.clear();
+        inner.tasks.send_again();
+        inner.data.send_again();
         inner.volumes_sent = None;
         drop(inner);
         self.changed.notify_one();

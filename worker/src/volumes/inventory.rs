@@ -16,8 +16,8 @@ use super::VolumeError;
 pub(super) struct Inventory {
     root: PathBuf,
     original: Option<(u64, u64)>,
-    /// The named volumes that were last seen in the original directory.
-    names: Mutex<BTreeSet<String>>,
+    /// The named volumes that were last seen in the original directory; `None` before the first listing.
+    names: Mutex<Option<BTreeSet<String>>>,
 }
 
 fn device_and_inode(path: &Path) -> Option<(u64, u64)> {
@@ -42,9 +42,9 @@ impl Inventory {
     pub(super) fn complete(&self, mut present: BTreeSet<String>) -> Vec<String> {
         let mut names = self.names.lock();
         if self.is_replaced() {
-            present.extend(names.iter().cloned());
+            present.extend(names.iter().flatten().cloned());
         } else {
-            names.clone_from(&present);
+            *names = Some(present.clone());
         }
         present.into_iter().collect()
     }
@@ -52,9 +52,7 @@ impl Inventory {
     /// Returns the volumes that were last seen, with or without `name`. Returns `None` if only a full listing can tell them.
     pub(super) fn update(&self, name: &str, is_present: bool) -> Option<Vec<String>> {
         let mut names = self.names.lock();
-        if names.is_empty() || self.is_replaced() {
-            return None;
-        }
+        let names = names.as_mut().filter(|_| !self.is_replaced())?;
         if is_present {
             names.insert(name.to_owned());
         } else {
@@ -65,12 +63,15 @@ impl Inventory {
 
     /// Notes that a volume is removed on purpose.
     pub(super) fn forget(&self, name: &str) {
-        self.names.lock().remove(name);
+        if let Some(names) = &mut *self.names.lock() {
+            names.remove(name);
+        }
     }
 
     /// Fails if a new volume would take the name of one that has vanished.
     pub(super) fn check_new(&self, name: &str) -> Result<(), VolumeError> {
-        if !(self.names.lock().contains(name) && self.is_replaced()) {
+        let was_seen = (self.names.lock().as_ref()).is_some_and(|names| names.contains(name));
+        if !(was_seen && self.is_replaced()) {
             return Ok(());
         }
         let reason = format!(
@@ -126,5 +127,14 @@ mod tests {
         volumes.remove("v2").unwrap();
         assert_eq!(volumes.names_after("v2").unwrap(), ["v1", "v3"]);
         assert_eq!(volumes.names().unwrap(), ["v3"]);
+    }
+
+    #[test]
+    fn a_node_without_named_volumes_lists_them_only_once() {
+        let directory = tempfile::tempdir().unwrap();
+        let inventory = Inventory::new(directory.path());
+        assert_eq!(inventory.update("anonymous", false), None);
+        inventory.complete(BTreeSet::new());
+        assert_eq!(inventory.update("anonymous", false), Some(Vec::new()));
     }
 }

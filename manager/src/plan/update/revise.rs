@@ -450,8 +450,8 @@ fn remember(state: &State, new: &mut Service, old: &Service, author: Author) {
 }
 
 fn is_too_long(history: &[Revision]) -> bool {
-    let bytes: usize = history.iter().map(|it| spec_size(&it.spec)).sum();
-    history.len() > REVISIONS_KEPT || bytes > HISTORY.max
+    let sizes = history.iter().map(|it| spec_size(&it.spec));
+    history.len() > REVISIONS_KEPT || sizes.sum::<usize>() > HISTORY.max
 }
 
 /// Drops the oldest revision that is not needed; `false` where there is none.

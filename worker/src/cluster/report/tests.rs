@@ -88,3 +88,33 @@ fn error_causes_appear_once() {
         "cannot read the archive: no space"
     );
 }
+
+#[test]
+fn a_report_compares_only_the_value_that_has_changed() {
+    #[derive(Clone)]
+    struct Counted<'a>(u32, &'a std::cell::Cell<u32>);
+
+    impl PartialEq for Counted<'_> {
+        fn eq(&self, other: &Self) -> bool {
+            self.1.update(|count| count + 1);
+            self.0 == other.0
+        }
+    }
+
+    let comparisons = std::cell::Cell::new(0);
+    let mut tracked = Tracked::default();
+    for key in 0..1000 {
+        tracked.set(key, Counted(0, &comparisons));
+    }
+    tracked.committed(tracked.unsent(usize::MAX));
+
+    comparisons.set(0);
+    tracked.set(7, Counted(1, &comparisons));
+    let in_flight = tracked.unsent(usize::MAX);
+    assert_eq!((in_flight.len(), comparisons.get()), (1, 1));
+
+    // The value returns to the committed one, which the report in flight then replaces.
+    tracked.set(7, Counted(0, &comparisons));
+    tracked.committed(in_flight);
+    assert_eq!(tracked.unsent(usize::MAX).len(), 1);
+}
