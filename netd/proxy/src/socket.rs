@@ -102,11 +102,7 @@ impl AsyncWrite for TaskSocket {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.follow_retirement(cx)?;
-        let stream = Pin::new(&mut self.stream);
-        let written = ready!(match parts {
-            [only] => stream.poll_write(cx, only),
-            _ => stream.poll_write_vectored(cx, parts),
-        });
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, parts));
         let is_closed = written.as_ref().is_err_and(|error| {
             matches!(
                 error.kind(),
