@@ -157,11 +157,10 @@ pub fn measure_unchanged() -> anyhow::Result<Vec<Line>> {
             anyhow::Ok((ours, run(&cluster, &format!("{restic} {theirs}"))?.1))
         };
         let (ours, theirs) = (0..7).map(round).collect::<anyhow::Result<_>>()?;
-        let (ours, theirs) = (Times::new(ours), Times::new(theirs));
         lines.push(line(
             what.to_owned(),
-            &ours,
-            &theirs,
+            &Times::new(ours),
+            &Times::new(theirs),
             "restic alone",
             "≤ 1.3 ×",
         ));

@@ -111,7 +111,8 @@ mod tests {
 
     #[test]
     fn a_prune_grows_no_faster_than_the_store() {
-        let (few, many) = (work_of_a_prune(3), work_of_a_prune(30));
+        let few = work_of_a_prune(3);
+        let many = work_of_a_prune(30);
         assert!(many <= 12 * few, "{many} allocations against {few}");
     }
 
