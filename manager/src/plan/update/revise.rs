@@ -450,7 +450,7 @@ fn remember(state: &State, new: &mut Service, old: &Service, author: Author) {
 }
 
 fn is_too_long(history: &[Revision]) -> bool {
-    let sizes = history.iter().map(|it| spec_size(&it.spec));
+    let sizes = history.iter().map(|revision| spec_size(&revision.spec));
     history.len() > REVISIONS_KEPT || sizes.sum::<usize>() > HISTORY.max
 }
 
