@@ -10,10 +10,11 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
-use crate::plan::Voters;
 use crate::plan::deallocate::waited_for;
 use crate::plan::stop::Conditions;
-use crate::plan::{Liveness, cluster_ports, fence, node_loss, service_summary, stateful, volumes};
+use crate::plan::{
+    Liveness, Voters, cluster_ports, fence, node_loss, service_summary, stateful, volume_home,
+};
 use crate::state::State;
 
 mod guards;
@@ -270,7 +271,7 @@ fn waiting_tasks(state: &State, node: NodeId, fault: Duration) -> BTreeSet<Strin
         let wait = stateful::replaced_after(state, task).filter(|_| !spec.mode.is_global());
         let name = &spec.name;
         match wait {
-            _ if wait <= Some(fault) && volumes::waits_for(state, task) => Some(format!(
+            _ if wait <= Some(fault) && volume_home::waits_for(state, task) => Some(format!(
                 "{name} waits for its volume on this node, so it recovers only after the node returns; allow for that \
                  with --max-recovery"
             )),

@@ -6,7 +6,6 @@ mod answer;
 mod directory;
 mod families;
 mod forward;
-mod handover;
 mod quick;
 mod search;
 mod server;
@@ -15,5 +14,5 @@ pub use directory::Directory;
 pub(crate) use directory::StoredDirectory;
 pub(crate) use directory::scope_of;
 pub(crate) use forward::{Forwarder, Upstream};
-pub(crate) use handover::Handover;
+
 pub(crate) use server::{Resolver, serve};

@@ -1,7 +1,4 @@
-//! The node's own network stack: diagnosis, IP forwarding, IPv6 egress and removal.
+//! The node's own network stack: IP forwarding and removal.
 
-pub mod firewall;
 pub mod forwarding;
-pub mod ipv6;
-pub mod probe;
 pub mod teardown;

@@ -11,6 +11,7 @@ pub(crate) mod contacted;
 mod contacts;
 mod describe;
 mod fake;
+pub mod firewall;
 mod gro;
 mod handle;
 mod ipv6;
@@ -21,7 +22,7 @@ mod netns;
 mod nft;
 pub(crate) mod nft_dump;
 mod nft_expr;
-mod packet;
+pub(crate) mod packet;
 mod partition;
 mod path;
 mod reply_filter;
@@ -267,3 +268,6 @@ pub trait Kernel: Send + Sync + 'static {
         timeout: Duration,
     ) -> impl Future<Output = Result<Option<TcpStream>, KernelError>> + Send;
 }
+
+/// Number of containers whose rules are changed concurrently; each waits briefly for the kernel.
+pub(crate) const CONCURRENCY: usize = 4;

@@ -3,7 +3,8 @@
 //! It allocates no addresses, names or networks, runs no external programs, and touches only what it created. All
 //! decisions (`plan`, `rules`, `backends`, `names`) are pure; all side effects go through [`kernel::Kernel`].
 
-mod container;
+mod config;
+mod current_view;
 mod dns;
 mod error;
 mod host;
@@ -11,23 +12,24 @@ pub mod kernel;
 mod load_balancing;
 pub mod metrics;
 mod model;
-mod network;
 mod peers;
 mod plan;
 mod ports;
 mod reconcile;
-mod repair;
+mod record;
 mod rules;
 pub mod standby;
 
-pub use container::attach::InterfaceOptions;
-pub use container::interfaces::{InterfaceChange, Interfaces};
-pub use container::record::HostPort;
+pub use config::Config;
 pub use error::NetError;
-pub use host::probe::{ProbePlan, ProbeResults};
-pub use host::{firewall, teardown};
+pub use host::teardown;
+pub use kernel::firewall;
 pub use kernel::{Changes, FakeKernel, Kernel, KernelError, LinuxKernel, Partition};
 pub use model::{ipv6, names, nft, ruleset, step, wireguard};
 pub use ports::descriptors;
-pub use reconcile::{Acks, Config, Netd};
-pub use repair::{Limits, Repairs};
+pub use reconcile::container::attach::InterfaceOptions;
+pub use reconcile::container::interfaces::{InterfaceChange, Interfaces};
+pub use reconcile::probe::{ProbePlan, ProbeResults};
+pub use reconcile::repair::{Limits, Repairs};
+pub use reconcile::{Acks, Netd};
+pub use record::HostPort;

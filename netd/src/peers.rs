@@ -40,13 +40,13 @@ use skep_proto::error::with_causes;
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::View;
 
-use crate::kernel::Kernel;
-use crate::load_balancing::CONCURRENCY;
-use crate::load_balancing::exclusion::{self, Excluded, PeerPath};
+use crate::current_view::CurrentView;
+use crate::kernel::{CONCURRENCY, Kernel};
+use crate::load_balancing::exclusion::{self, Excluded, PathFaults, PeerPath};
 use crate::metrics::metrics;
 use crate::names::{Ns, task_ns};
 use crate::plan;
-use crate::reconcile::{CurrentView, Inner, Netd};
+use crate::reconcile::{Inner, Netd};
 use crate::step::ConntrackFilter;
 use beacon::Beacon;
 use calls::Calls;
@@ -65,14 +65,6 @@ pub(crate) struct Selection {
     pub(crate) running: Arc<View>,
     pub(crate) current: CurrentView,
     pub(crate) excluded: Excluded,
-}
-
-/// What the probes have found that changes no backends.
-#[derive(Default)]
-pub(crate) struct PathFaults {
-    lossy: BTreeSet<NodeId>,
-    narrow: BTreeSet<NodeId>,
-    hears_nobody: bool,
 }
 
 impl<K: Kernel> Netd<K> {

@@ -3,9 +3,18 @@
 //! A revision is acknowledged once everything that depends on it is programmed. State left by a previous daemon is
 //! adopted, and nothing is removed before the first view.
 
+mod balancing;
+pub(crate) mod contact;
+pub(crate) mod container;
+pub(crate) mod handover;
+pub(crate) mod ipv6;
+pub(crate) mod network;
+pub(crate) mod ports;
+pub(crate) mod probe;
+pub(crate) mod repair;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -16,74 +25,31 @@ use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::view::{NetworkView, NodeView, View};
 use tokio::sync::{Mutex, watch};
 
-use crate::container::record::{self, Record};
-use crate::container::task_rules::TaskRules;
-use crate::container::usage::Usage;
-use crate::dns::{Directory, Forwarder, Handover, Resolver};
+use crate::config::Config;
+use crate::current_view::CurrentView;
+use crate::dns::{Directory, Forwarder, Resolver};
 use crate::error::NetError;
 use crate::host::forwarding::{self, EnabledBy, IpVersion};
-use crate::host::ipv6::Ipv6State;
-use crate::host::probe::Probe;
 use crate::kernel::{Kernel, KernelError};
 use crate::load_balancing::backend_subset::Samples;
 use crate::load_balancing::backends::{Backends, SharedBackends};
-use crate::load_balancing::exclusion::{Excluded, PeerPath};
+use crate::load_balancing::exclusion::{Excluded, PathFaults, PeerPath};
 use crate::metrics::metrics;
 use crate::names::{EGRESS_BRIDGE, GATEWAY, Ns, network_ns, network_of_ns};
-use crate::network::encryption::{AppliedPolicy, Encryption, EncryptionStatus};
-use crate::peers::PathFaults;
 use crate::plan::host::{self, Gateway};
 use crate::plan::{self, NetworkGoal, Underlay};
 use crate::ports::publish::{NodePort, PortFailures, PublishedPorts};
-use crate::repair::{Checks, Limits};
+use crate::record::{self, Record};
 use crate::rules::{self, NodeRules, ProgrammedTable};
 use crate::standby::Contact;
 use crate::step::{NamespaceSnapshot, Step};
-
-/// The paths and address pools of netd.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// Directory for the records of attached tasks. It is under the exec root, which a reboot empties.
-    pub records: PathBuf,
-    /// Candidate egress subnets; the first usable one is chosen.
-    pub pools: Vec<Ipv4Net>,
-    /// Path of the node's `resolv.conf`.
-    pub resolv_conf: PathBuf,
-    /// The node's sysctl files, and the directories that hold more.
-    pub sysctl_files: Vec<PathBuf>,
-    /// How many containers get a port of their own on a bridge; the others share one. A bridge has 1,023 ports, and a
-    /// port stays for a while after its container.
-    pub dedicated_ports: usize,
-}
-
-impl Config {
-    /// Defaults with records in `records`.
-    #[must_use]
-    pub fn new(records: PathBuf) -> Self {
-        // Rarely used private ranges that avoid Docker's defaults.
-        let pools = [
-            "10.213.0.0/16",
-            "10.214.0.0/16",
-            "192.168.208.0/20",
-            "172.31.0.0/16",
-            // For a node that routes all private ranges.
-            "198.19.0.0/16",
-        ];
-        let sysctl_files = [
-            "/etc/sysctl.conf",
-            "/etc/sysctl.d",
-            "/run/sysctl.d",
-            "/usr/lib/sysctl.d",
-        ];
-        Self {
-            records,
-            pools: pools.iter().filter_map(|pool| pool.parse().ok()).collect(),
-            resolv_conf: PathBuf::from("/etc/resolv.conf"),
-            sysctl_files: sysctl_files.map(PathBuf::from).into(),
-            dedicated_ports: 256,
-        }
-    }
-}
+use container::task_rules::TaskRules;
+use container::usage::Usage;
+use handover::Handover;
+use ipv6::Ipv6State;
+use network::encryption::{AppliedPolicy, Encryption, EncryptionStatus};
+use probe::Probe;
+use repair::{Checks, Limits};
 
 /// The result of applying a view.
 #[derive(Debug, Default)]
@@ -136,26 +102,6 @@ pub struct Netd<K> {
     /// Whether any task has had its resolver from this daemon.
     pub(crate) has_served_task: watch::Sender<bool>,
     pub(crate) paths: parking_lot::Mutex<PathFaults>,
-}
-
-/// A view and the id of this node.
-#[derive(Clone)]
-pub(crate) struct CurrentView {
-    pub(crate) me: NodeId,
-    /// What is programmed: `assigned` without exited and unreachable backends.
-    pub(crate) view: Arc<View>,
-    /// The view from the managers.
-    pub(crate) assigned: Arc<View>,
-}
-
-impl Default for CurrentView {
-    fn default() -> Self {
-        Self {
-            me: NodeId::new(0),
-            view: Arc::default(),
-            assigned: Arc::default(),
-        }
-    }
 }
 
 #[derive(Default)]
@@ -366,7 +312,7 @@ impl<K: Kernel> Netd<K> {
         self.remove_unused(&mut inner, &view, &mut acks).await;
         self.close_cleartext_tunnels(&mut inner, &failed, &mut acks)
             .await;
-        let wanted = crate::ports::publish::wanted(&view, &inner.tasks);
+        let wanted = ports::wanted(&view, &inner.tasks);
         let PortFailures {
             failures: taken,
             mut refused,

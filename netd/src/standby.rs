@@ -21,7 +21,6 @@
 //! - Once its daemon is gone, it exits when the next standby process has started or no task runs. It also exits when
 //!   another daemon has accepted clients for 10 s without starting one.
 
-mod contact;
 mod feed;
 mod learning;
 mod process;
@@ -35,7 +34,7 @@ use skep_proto::ids::TaskId;
 
 use crate::dns::StoredDirectory;
 use crate::peers::beacon::Beacons;
-pub(crate) use contact::Contact;
+pub(crate) use crate::reconcile::contact::Contact;
 pub use feed::Feed;
 pub use process::run;
 

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use ipnet::Ipv4Net;
 
-use crate::expand::TemplateInputs;
 use crate::file::FileId;
 use crate::ids::{NetworkId, NodeId, ServiceId, TaskId};
 use crate::image::{Digest, RegistryAuth};
 use crate::network::NetworkHealth;
+use crate::option::VolumeWriters;
 use crate::spec::{Protocol, TaskSpec};
 use crate::task::{Slot, TaskState, TaskStatus};
 use crate::view::View;
@@ -181,4 +181,28 @@ pub struct Report {
     pub data: Vec<(TaskId, TaskData)>,
     /// The ports that this node's firewall closes, if changed.
     pub firewall: Option<crate::firewall::Firewall>,
+}
+
+/// The node and service data that a task's templates can use, besides the task's own fields.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct TemplateInputs {
+    /// The node.
+    pub node: NodeId,
+    /// Host name of the node.
+    pub hostname: String,
+    /// The node's operating system, such as `linux`.
+    pub os: String,
+    /// The node's architecture, such as `x86_64`.
+    pub arch: String,
+    /// Labels of the service.
+    pub labels: BTreeMap<String, String>,
+}
+
+impl AssignedTask {
+    /// Whether it must be the only writer of its volumes. Managers send such a task with its service's label.
+    pub fn is_sole_writer(&self) -> bool {
+        let inputs = self.surroundings.as_ref();
+        inputs
+            .is_some_and(|inputs| VolumeWriters::parse(&inputs.labels) == Some(VolumeWriters::One))
+    }
 }

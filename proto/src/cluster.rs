@@ -11,7 +11,7 @@ use crate::channel::root_digest;
 use crate::ids::ClusterId;
 use crate::node::Roots;
 use crate::time::WallTime;
-use crate::unlock::UnlockKey;
+use crate::unlock::{Autolock, UnlockKey};
 use crate::volume_move::VolumeMove;
 
 /// The cluster object.
@@ -225,6 +225,15 @@ pub struct JoinSecrets {
 impl fmt::Debug for JoinSecrets {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("JoinSecrets { (not shown) }")
+    }
+}
+
+impl From<&Cluster> for Autolock {
+    fn from(cluster: &Cluster) -> Self {
+        Self {
+            key: cluster.unlock.clone(),
+            version: cluster.version,
+        }
     }
 }
 

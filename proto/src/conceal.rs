@@ -5,12 +5,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use crate::option::{self, ROUTE, secret_env};
-use crate::route;
+use crate::option::{self, ROUTE};
 use crate::spec::{Hook, MountSource, PLATFORM_LABEL, ServiceSpec, profiles};
-
-/// What stands in place of a value.
-pub const HIDDEN: &str = "(hidden)";
+pub use crate::text::HIDDEN;
+use crate::{route, secret_env};
 
 /// The options whose value is a shell command.
 const COMMANDS: [&str; 3] = [

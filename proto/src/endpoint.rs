@@ -8,7 +8,6 @@ use ipnet::Ipv4Net;
 
 use crate::ids::{NetworkId, NodeId, TaskId};
 use crate::network::{Network, Predefined};
-use crate::standalone::BRIDGE;
 
 /// The id of the network `bridge`, in the manner of `host` and `none`.
 pub const BRIDGE_ID: NetworkId = NetworkId::new(u128::from_be_bytes(*b"bridge.predefine"));
@@ -166,6 +165,9 @@ pub fn exposed_ports(text: &str) -> Result<Vec<String>, String> {
         .map(|it| format!("{}/{}", it.target, it.protocol))
         .collect())
 }
+
+/// The name of the network that a container is on by default.
+pub const BRIDGE: &str = "bridge";
 
 #[cfg(test)]
 mod tests {

@@ -4,34 +4,17 @@
 //! A manager tests a spec against a sample node to reject invalid templates. The worker expands them just before it
 //! creates the container.
 
-use std::collections::BTreeMap;
-
 use serde_json::{Value, json};
 
-use crate::assignment::AssignedTask;
+use crate::assignment::{AssignedTask, TemplateInputs};
 use crate::file::{Content, FileId, FileKind};
 use crate::ids::{NodeId, ServiceId, TaskId};
+use crate::invalid::Invalid;
 use crate::limits::HOSTNAME_WORK;
 use crate::spec::{ContainerSpec, FileUse, Mount, MountSource, ServiceSpec, TaskSpec};
 use crate::suggest::similar_names;
 use crate::task::Slot;
-use crate::template::{Dialect, RENDER_BUDGET, Template, TemplateError};
-use crate::validate::Invalid;
-
-/// The node and service data that a task's templates can use, besides the task's own fields.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TemplateInputs {
-    /// The node.
-    pub node: NodeId,
-    /// Host name of the node.
-    pub hostname: String,
-    /// The node's operating system, such as `linux`.
-    pub os: String,
-    /// The node's architecture, such as `x86_64`.
-    pub arch: String,
-    /// Labels of the service.
-    pub labels: BTreeMap<String, String>,
-}
+use crate::template::{Dialect, RENDER_BUDGET, Template, TemplateError, may_name_slot};
 
 /// The values for expanding the templates of one task.
 #[derive(Clone, Debug)]
@@ -97,28 +80,6 @@ pub fn has_templates(container: &ContainerSpec) -> bool {
 /// Whether a template in a container's spec may print the task's slot.
 pub fn may_use_slot(container: &ContainerSpec) -> bool {
     texts(container).any(|(_, _, text)| template(text).is_some() && may_name_slot(text))
-}
-
-/// Whether a template may print the slot, which `.Task.Slot` and `.Task.Name` hold. It does not if each of its actions is
-/// one plain field other than those, or reads a secret, a config or a variable.
-pub fn may_name_slot(text: &str) -> bool {
-    text.split("{{").skip(1).any(|rest| {
-        let action = rest.split("}}").next().unwrap_or_default();
-        let action = action.trim_matches(|it: char| it == '-' || it.is_whitespace());
-        let plain = |it: &str| it.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
-        let calls = [
-            "secret \"",
-            "config \"",
-            "env \"",
-            "index .Service.Labels \"",
-        ];
-        let argument = calls
-            .iter()
-            .find_map(|it| action.strip_prefix(it)?.strip_suffix('"'));
-        let fields = [".Service.", ".Node.", ".Task.ID"];
-        let field = fields.iter().any(|it| action.starts_with(it));
-        !(argument.is_some_and(plain) || field && plain(action))
-    })
 }
 
 /// Validates user input: every text that looks like a template must be a valid one, unless it is unchanged from

@@ -1,5 +1,7 @@
 //! Expansion of Docker's templates, and the errors for invalid ones.
 
+use std::collections::BTreeMap;
+
 use super::*;
 use crate::ids::{ConfigId, SecretId};
 use crate::spec::VolumeUse;

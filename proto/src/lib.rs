@@ -5,6 +5,7 @@
 //!
 //! This crate depends on no other skep crate, uses no clock and opens no file.
 
+pub mod access_log;
 pub mod assignment;
 pub mod backoff;
 pub mod backup;
@@ -28,6 +29,7 @@ pub mod glob;
 pub mod host_problem;
 pub mod ids;
 pub mod image;
+mod invalid;
 pub mod level;
 pub mod limits;
 pub mod log;
@@ -42,6 +44,7 @@ pub mod resources;
 pub mod rollout;
 pub mod route;
 pub mod run;
+pub mod secret_env;
 pub mod service;
 pub mod shares;
 pub mod spec;

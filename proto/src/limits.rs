@@ -9,8 +9,8 @@ use std::fmt;
 
 pub use size::{spec_size, task_size};
 
-use crate::validate::Invalid;
-use crate::{drill, file, template, token, validate};
+use crate::invalid::Invalid;
+use crate::{drill, file, template, token};
 
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
@@ -86,8 +86,8 @@ limits! {
     /// A log entry holds two specs (a service and its pre-update job) and the state of an update.
     SPEC = 384 * KIB, Bytes, "size of a service spec";
     /// One DNS label.
-    NAME = validate::MAX_NAME, Bytes, "length of a service, network or token name";
-    REPLICAS = validate::MAX_REPLICAS as usize, Count, "number of replicas";
+    NAME = MAX_NAME, Bytes, "length of a service, network or token name";
+    REPLICAS = MAX_REPLICAS as usize, Count, "number of replicas";
     /// Host, path, tag and digest, each at its longest.
     IMAGE = KIB, Bytes, "length of an image reference";
     /// The kernel starts no program with a longer one (`MAX_ARG_STRLEN`, less the final zero).
@@ -114,7 +114,7 @@ limits! {
     SERVICE_ROUTES = 4_000, Count, "number of routes of a service";
     /// Each is compared with every node whenever a task is placed.
     CONSTRAINTS = 256, Count, "number of constraints, alternatives included";
-    SPREADS = validate::MAX_SPREADS, Count, "number of placement preferences";
+    SPREADS = MAX_SPREADS, Count, "number of placement preferences";
     /// A service keeps two for each registry.
     LOGIN = 16 * KIB, Bytes, "size of a registry login";
     TEMPLATE_WORK = template::RENDER_BUDGET, Bytes, "work of the templates of a task or file";
@@ -122,7 +122,7 @@ limits! {
     HOSTNAME_WORK = MIB, Bytes, "work of a host name template";
     /// The longest that Docker can express: 292 years.
     DURATION = 9_223_372_036, Seconds, "length of a duration";
-    TEMPLATE_DEPTH = 64, Count, "nesting depth of a template";
+    TEMPLATE_DEPTH = template::MAX_DEPTH, Count, "nesting depth of a template";
     /// Every line carries them.
     LOG_ATTRIBUTES = 8 * KIB, Bytes, "size of the tag, labels and variables of a log";
     USER_FILE = 4 * MIB, Bytes, "size of a passwd or group file";
@@ -142,7 +142,7 @@ limits! {
     TOKENS = token::MAX_TOKENS, Count, "number of tokens";
     TOKEN_SERVICES = token::MAX_SERVICES, Count, "number of services of a token";
     TOKEN_IMAGES = token::MAX_IMAGES, Count, "number of image patterns of a token";
-    IMAGE_PATTERN = 255, Bytes, "length of an image pattern";
+    IMAGE_PATTERN = token::MAX_PATTERN_BYTES, Bytes, "length of an image pattern";
     DRILL_REPORT = drill::MAX_REPORT_BYTES, Bytes, "size of a drill report";
 
     /// With the node's labels, its description fits one change to the cluster.
@@ -181,6 +181,15 @@ limits! {
     /// Passwords, tokens, unlock keys and answers to prompts.
     INPUT_LINE = 64 * KIB, Bytes, "size of a password, key or token";
 }
+
+/// Maximum length of a name: that of a DNS label.
+pub const MAX_NAME: usize = 63;
+
+/// Maximum number of spread preferences per service; each one subdivides the cluster further.
+pub const MAX_SPREADS: usize = 8;
+
+/// Maximum number of replicas per service.
+pub const MAX_REPLICAS: u32 = 100_000;
 
 #[cfg(test)]
 mod tests {

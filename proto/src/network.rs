@@ -6,7 +6,6 @@ use std::net::Ipv4Addr;
 use ipnet::Ipv4Net;
 
 use crate::ids::{NetworkId, NodeId};
-use crate::spec::TaskSpec;
 use crate::time::WallTime;
 
 /// A network as the user described it.
@@ -105,11 +104,6 @@ impl Predefined {
     pub fn named(reference: &str) -> Option<Self> {
         let is_it = |it: &Self| it.name() == reference || it.id().to_string() == reference;
         Self::ALL.into_iter().find(is_it)
-    }
-
-    /// Returns the one that a task is on.
-    pub fn of_task(spec: &TaskSpec) -> Option<Self> {
-        spec.networks.iter().find_map(|used| Self::of(used.network))
     }
 
     /// Describes it as a network object, whose subnet is `0.0.0.0/0`.

@@ -2,13 +2,12 @@
 //!
 //! [`ALL`] gives each its flag, its stack file key and its help. [`ServiceOptions`] has their values.
 
-mod backup;
-mod job;
+pub(crate) mod backup;
+pub(crate) mod job;
 mod labels;
-mod placement;
-mod routing;
+pub(crate) mod placement;
+pub(crate) mod routing;
 mod schedule;
-pub mod secret_env;
 mod standby;
 mod writers;
 
@@ -16,7 +15,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::spec::ServiceSpec;
 pub use backup::{BACKUP, BACKUP_KEEP, BackupOptions, Dump, STACK_OPTIONS};
 pub use job::{JobOptions, Overlap, SCHEDULE};
 pub use labels::{ServiceLabels, ServiceOptions};
@@ -50,14 +48,14 @@ pub struct ServiceOption {
     /// The flag's heading in the help.
     pub heading: &'static str,
     /// The services on which it has an effect.
-    group: Group,
+    pub(crate) group: Group,
     /// The help text of the flag.
     pub help: &'static str,
 }
 
 /// Options that apply to the same services.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Group {
+pub(crate) enum Group {
     /// Any service.
     General,
     /// A service with data to back up.
@@ -147,60 +145,7 @@ impl ServiceOption {
         ))
     }
 
-    /// Checks its value in a spec, and that it has an effect there.
-    ///
-    /// # Errors
-    /// As for [`Self::check`].
-    pub fn check_in(&self, spec: &ServiceSpec) -> Result<(), String> {
-        let Some(value) = self.value(&spec.labels) else {
-            return Ok(());
-        };
-        if self.label == BACKUP.label && value == AUTO {
-            return Ok(());
-        }
-        self.check(value)?;
-        if self.group == Group::Backup {
-            return backup::check(spec, self);
-        }
-        if self.group == Group::Standby {
-            return standby::obstacle(spec, self).map_or(Ok(()), |reason| Err(reason.to_owned()));
-        }
-
-        let is = |other: Self| self.label == other.label;
-        let has = |label: &str| spec.labels.contains_key(label);
-        let writes_volume = spec.task.container.written_volumes().next().is_some();
-        let writes_path = spec.task.container.written_paths().next().is_some();
-        let reason = if is(SCHEDULE) && !spec.mode.is_job() {
-            "only a job can have a schedule; set the mode replicated-job or global-job"
-        } else if self.group == Group::Schedule && !spec.is_scheduled() {
-            "it applies only to a job with a schedule"
-        } else if is(ROUTE) && !spec.can_have_routes() {
-            "a job, or a service on the network host or none, cannot have routes"
-        } else if self.group == Group::Routing
-            && !has(ROUTE.label)
-            && !spec
-                .labels
-                .keys()
-                .any(|label| label.starts_with("traefik."))
-        {
-            "it applies only to a service with a route"
-        } else if is(VOLUME_WRITERS) && !writes_volume && !writes_path {
-            "it applies only to a service that writes to a named volume or a bind mount"
-        } else if is(VOLUME_WRITERS) && !writes_volume && value == "one" {
-            "one applies only to named volumes; a bind mount with one writer keeps one without it"
-        } else if is(routing::MIN_REQUESTS) && !has(routing::MAX_ERROR_RATE.label) {
-            "it applies only with a maximum error rate"
-        } else if spec.mode.is_global() && is(job::OVERLAP) && value == "allow" {
-            "the runs of a global job cannot overlap, because it has one task on each node"
-        } else if spec.mode.is_global() && (is(AFFINITY) || is(placement::STRATEGY)) {
-            "a global service has one task on each node; select those with constraints"
-        } else {
-            return Ok(());
-        };
-        Err(reason.to_owned())
-    }
-
-    fn value<'a>(&self, labels: &'a BTreeMap<String, String>) -> Option<&'a str> {
+    pub(crate) fn value<'a>(&self, labels: &'a BTreeMap<String, String>) -> Option<&'a str> {
         labels.get(self.label).map(String::as_str)
     }
 }

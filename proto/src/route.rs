@@ -1,6 +1,5 @@
 //! HTTP routes: the syntax of `--route`, and of the password files that it names. Pure.
 
-mod access;
 mod options;
 mod pattern;
 mod site;
@@ -15,9 +14,8 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 
-use crate::conceal::HIDDEN;
+use crate::text::HIDDEN;
 use crate::unit;
-pub use access::AccessRecord;
 pub use options::{ForwardAuth, Header, Redirect, RouteOptions, field, split_list};
 pub use pattern::pattern_from_go;
 pub use site::{Cookies, ErrorPage};

@@ -1,6 +1,8 @@
 //! The service spec: the desired state that a user declares. Names and defaults follow Docker.
 
 mod autoscale;
+mod backups;
+mod capability;
 mod cgroup;
 mod container;
 mod data;
@@ -8,6 +10,7 @@ pub mod health;
 pub mod host;
 mod mount;
 mod namespaces;
+mod options;
 pub mod profiles;
 mod run_once;
 mod update;
@@ -17,10 +20,12 @@ use std::time::Duration;
 
 use crate::constraint::{Constraint, Key};
 use crate::ids::NetworkId;
+use crate::network::Predefined;
 use crate::option::{ServiceLabels, ServiceOptions};
 use crate::resources::{Limits, Resources};
 
 pub use autoscale::Autoscale;
+pub use capability::{CAPABILITIES, capability};
 pub use cgroup::{CgroupChange, CgroupOptions, IoControl, ResourceChange, Swap, cpu_list};
 pub use container::{
     ContainerSpec, Device, DnsConfig, FileUse, Hook, Privileges, PullPolicy, STOP_GRACE, Seccomp,
@@ -117,7 +122,7 @@ impl ServiceSpec {
 
     /// Whether a proxy could send requests to its tasks.
     pub fn can_have_routes(&self) -> bool {
-        !self.mode.is_job() && crate::network::Predefined::of_task(&self.task).is_none()
+        !self.mode.is_job() && self.task.predefined_network().is_none()
     }
 }
 
@@ -234,6 +239,12 @@ impl std::fmt::Display for Platform {
 }
 
 impl TaskSpec {
+    /// Returns the network `host` or `none`, if the task is on one of them.
+    pub fn predefined_network(&self) -> Option<Predefined> {
+        let mut networks = self.networks.iter();
+        networks.find_map(|used| Predefined::of(used.network))
+    }
+
     /// Whether `other` has other constraints and is the same in everything else.
     pub fn differs_only_in_constraints(&self, other: &Self) -> bool {
         let aligned = || Self {

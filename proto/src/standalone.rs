@@ -5,14 +5,12 @@ mod device_rule;
 use std::fmt;
 use std::str::FromStr;
 
+pub use crate::endpoint::BRIDGE;
 use crate::endpoint::{EndpointConfig, Link, MacAddress};
 use crate::ids::TaskId;
 use crate::network::{Network, Predefined};
 use crate::spec::{ContainerSpec, PortSpec, TaskSpec};
 pub use device_rule::DeviceRule;
-
-/// The name of the network that a container is on by default.
-pub const BRIDGE: &str = "bridge";
 
 /// The label that gives a standalone container the node's cgroup namespace, if its value is `host`.
 pub const CGROUPNS_LABEL: &str = "skep.cgroupns";

@@ -30,6 +30,9 @@ pub fn without_error_numbers(message: &str) -> String {
     text
 }
 
+/// What stands in place of a value.
+pub const HIDDEN: &str = "(hidden)";
+
 #[cfg(test)]
 mod tests {
     use super::*;

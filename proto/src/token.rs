@@ -15,6 +15,7 @@ use crate::ids::TokenId;
 use crate::image::Digest;
 use crate::time::WallTime;
 
+pub(crate) use pattern::MAX_PATTERN_BYTES;
 pub use pattern::{ImagePattern, PatternError};
 
 /// The default lifetime of a token.

@@ -7,7 +7,6 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::channel::{read_base36, write_base36};
-use crate::cluster::Cluster;
 
 const PREFIX: &str = "SKEPKEY";
 const VERSION: &str = "1";
@@ -37,15 +36,6 @@ pub struct Autolock {
     pub key: Option<UnlockKey>,
     /// The cluster version of this setting; the higher version wins.
     pub version: u64,
-}
-
-impl From<&Cluster> for Autolock {
-    fn from(cluster: &Cluster) -> Self {
-        Self {
-            key: cluster.unlock.clone(),
-            version: cluster.version,
-        }
-    }
 }
 
 /// Why a string is not a valid unlock key.

@@ -13,7 +13,9 @@ mod token;
 
 use std::collections::BTreeSet;
 
-pub use container::{CAPABILITIES, ULIMITS, capability, is_namespaced_sysctl};
+pub use crate::invalid::Invalid;
+pub use crate::limits::{MAX_NAME, MAX_REPLICAS, MAX_SPREADS};
+pub use container::{ULIMITS, is_namespaced_sysctl};
 pub use file::{content, file, file_labels};
 pub use image::{image, image_path, image_tag};
 pub use isolation::remapped;
@@ -33,28 +35,10 @@ use crate::spec::{
     UpdateConfig,
 };
 
-/// A validation error: the field, the reason and how to fix it.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-// The reason may quote the input, which must not add a line to the error.
-#[error("{field}: {}", .reason.replace('\n', "\\n"))]
-pub struct Invalid {
-    /// The field as the user knows it, such as `--limit-memory`.
-    pub field: &'static str,
-    /// What is wrong and what would be accepted.
-    pub reason: String,
-}
-
 /// Smallest memory limit in bytes: Docker's 6 MiB.
 pub const MINIMUM_MEMORY: u64 = 6 * 1024 * 1024;
 /// Smallest CPU limit: a hundredth of a core, the kernel's minimum quota at its default period.
 pub const MINIMUM_NANO_CPUS: u64 = 10_000_000;
-/// Maximum length of a name: that of a DNS label.
-pub const MAX_NAME: usize = 63;
-/// Maximum number of spread preferences per service; each one subdivides the cluster further.
-pub const MAX_SPREADS: usize = 8;
-/// Maximum number of replicas per service.
-pub const MAX_REPLICAS: u32 = 100_000;
-
 fn invalid(field: &'static str, reason: impl Into<String>) -> Invalid {
     Invalid {
         field,

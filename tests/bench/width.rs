@@ -28,6 +28,7 @@ docker() { command docker -H unix:///run/skep/docker.sock "$@"; }
 engine() { path=$1; shift; curl -fsS --unix-socket /run/skep/docker.sock -H 'Content-Type: application/json' "$@" "http://localhost$path"; }
 dashboard() { curl -fsS --noproxy '*' "$(grep -om1 'http://[^ ]*/' dashboard.log)api/$1"; }
 metrics() { curl -fsS --noproxy '*' http://127.0.0.1:9323/metrics; }
+forwarded() { curl -fsS --noproxy '*' "http://127.0.0.1:8099/$1"; }
 each() { for n in $(seq "$1"); do eval "$2"; done; }
 services() {
   quick='update_config: {monitor: 1ms}, rollback_config: {monitor: 1ms}'
@@ -79,6 +80,8 @@ impl Bench {
         let bench = Self { cluster, prelude };
 
         let busybox = packages::tree(&["busybox-static"]).join("bin/busybox");
+        let restic = packages::conda("restic", "restic").join("restic");
+        bench.run(&format!("ln -s {} /run/lab/bin/restic", restic.display()))?;
         bench.run(&format!(
             "mkdir -p root/bin root/tmp; cp {} root/bin; root/bin/busybox --list | grep -vx busybox | xargs -I% ln -s busybox root/bin/%
             tar -C root -cf root.tar .; skep image import root.tar $BOX

@@ -1,17 +1,12 @@
 //! In a directory with more than five modules, none imports another that imports it back, directly or through others.
 //!
-//! A module counts with all its children, and an import counts through the re-exports that it passes. `circles.txt` lists
-//! the exceptions, which may only shrink. `SKEP_UPDATE_COUNTS=1 cargo test --workspace --test tidy` writes it again.
+//! A module counts with all its children, and an import counts through the re-exports that it passes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::iter::Peekable;
 
 use crate::rules::{code, is_test};
-use crate::{File, files, root};
-
-const HEADER: &str =
-    "# Modules that still import each other. No module may join them; see circles.rs.\n";
+use crate::{File, files};
 
 /// A reader keeps this many modules in mind at once, whatever they import.
 const SMALL_DIRECTORY: usize = 5;
@@ -163,24 +158,9 @@ fn circles(files: &[File]) -> BTreeSet<String> {
     lines
 }
 
-fn is_listed(circle: &str, listed: &str) -> bool {
-    listed.lines().any(|line| {
-        let mut words = circle.split(' ');
-        words.all(|word| line.split(' ').any(|other| other == word))
-    })
-}
-
 #[test]
-fn no_module_joins_a_circle() {
-    let mut found = circles(&files());
-    let path = root().join("tests/tidy/circles.txt");
-    if std::env::var_os("SKEP_UPDATE_COUNTS").is_some() {
-        let lines = Vec::from_iter(found.iter().cloned());
-        fs::write(&path, format!("{HEADER}{}\n", lines.join("\n"))).unwrap();
-    }
-
-    let listed = fs::read_to_string(path).unwrap();
-    found.retain(|circle| !is_listed(circle, &listed));
+fn no_modules_import_in_a_circle() {
+    let found = circles(&files());
     assert!(
         found.is_empty(),
         "these modules import each other; move what they share into a module of its own: {found:#?}"
@@ -223,12 +203,5 @@ fn circles_are_told_from_other_imports() {
 
         let found = circles(&files);
         assert_eq!(found.first().map(String::as_str), expected, "{text}");
-    }
-}
-
-#[test]
-fn a_listed_circle_may_only_shrink() {
-    for (circle, expected) in [("x a c", true), ("x a d", false), ("y a b", false)] {
-        assert_eq!(is_listed(circle, "x a b c\nx d e\n"), expected, "{circle}");
     }
 }

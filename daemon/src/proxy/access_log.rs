@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
 use parking_lot::Mutex;
-use skep_proto::route::AccessRecord;
+use skep_proto::access_log::AccessRecord;
 use skep_proto::spec::LogDriver;
 use skep_proto::wire;
 use skep_worker::LogSender;

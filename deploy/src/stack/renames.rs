@@ -4,9 +4,9 @@
 //! from two services that share a volume on purpose.
 
 use skep_proto::constraint::{Constraint, Key, Operator};
-use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::spec::{Mode, ServiceSpec};
+use skep_proto::template::may_name_slot;
 
 use super::desired::DesiredService;
 use super::location::ComposeError;

@@ -6,13 +6,12 @@
 use std::collections::BTreeSet;
 
 use skep_proto::file::{File, FileKind};
-use skep_proto::glob;
 use skep_proto::network::Predefined;
-use skep_proto::option::secret_env;
 use skep_proto::spec::{
     CgroupOptions, ContainerSpec, IpcMode, Mount, MountSource, Namespaces, NetworkUse, PidMode,
     Privileges, Propagation, STACK_LABEL, Seccomp, ServiceSpec, TaskSpec, UsernsMode, VolumeUse,
 };
+use skep_proto::{glob, secret_env};
 
 use super::reach::{Kind, Reach};
 use super::{Access, Labels, stack_of};

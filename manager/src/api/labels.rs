@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use skep_proto::option::{self, secret_env};
 use skep_proto::spec::{PLATFORM_LABEL, ServiceSpec, profiles};
 use skep_proto::suggest::similar_names;
+use skep_proto::{option, secret_env};
 
 const PREFIX: &str = "skep.";
 

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use super::{Control, retry_on_conflict};
 use crate::maintenance::requests::{self, ClientStep, TurnRequest};
 use crate::plan::costs::{self, Cost, Effect, Facts, Kind};
-use crate::plan::volumes::is_live;
+use crate::plan::volume_home::is_live;
 use crate::record::turns::{read_stop, write_phase};
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, State, Stop, TurnPhase};

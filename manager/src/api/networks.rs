@@ -186,7 +186,7 @@ pub(super) fn check_service(state: &State, spec: &ServiceSpec) -> Result<(), Sta
             "--publish: the cluster has no ingress network; create one with: skep network create --ingress ingress",
         ));
     }
-    if Predefined::of_task(&spec.task).is_some() {
+    if spec.task.predefined_network().is_some() {
         return Ok(());
     }
     for used in &spec.task.networks {

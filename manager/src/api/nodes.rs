@@ -10,7 +10,7 @@ use skep_proto::validate;
 use tonic::Status;
 
 use super::Control;
-use crate::plan::{fence, level, standby};
+use crate::plan::{fence, level, standby_copy};
 use crate::raft::Voting;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Change, State};
@@ -101,7 +101,7 @@ impl Control {
                 "node {name} is up; run skep swarm leave on that node first, or use --force"
             )));
         }
-        let mut sources = standby::active(&state).filter(|copy| copy.source == node.id);
+        let mut sources = standby_copy::active(&state).filter(|copy| copy.source == node.id);
         if !force && sources.any(|copy| fence::unstoppable_writer(&state, copy).is_some()) {
             return Err(Status::failed_precondition(format!(
                 "a task on {name} may still write to a volume with a standby copy; make sure that the machine is off, and use --force"

@@ -246,7 +246,8 @@ fn show(state: &State, service: &Service, in_full: bool) -> Result<wire::Job, St
     let shown = shown.take(if in_full { usize::MAX } else { 1 }).map(|run| {
         let has_tasks = in_full && !matches!(run.status, RunStatus::Queued | RunStatus::Skipped);
         let tasks = state.tasks_of(service.id).take_while(|_| has_tasks);
-        let tasks = tasks.filter(|it| it.node.is_some() && plan::cron::belongs_to(state, it, run));
+        let tasks =
+            tasks.filter(|it| it.node.is_some() && plan::attempt::belongs_to(state, it, run));
         let pending = run
             .is_active()
             .then(|| plan::cron::pending_reason(state, service, run));

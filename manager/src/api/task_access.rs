@@ -194,7 +194,7 @@ impl TaskAccess for Control {
             .template(task.service, task.template)
             .is_none_or(|spec| {
                 spec.container.namespaces.pid == PidMode::Host
-                    || Predefined::of_task(spec) == Some(Predefined::Host)
+                    || spec.predefined_network() == Some(Predefined::Host)
             });
         if access.is_limited() && shares_node {
             return Err(Status::permission_denied(

@@ -18,8 +18,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
-use crate::plan::level;
-use crate::plan::{fence, standby, volumes};
+use crate::plan::{fence, level, standby, standby_copy, volume_home, volume_plugins};
 use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Standby, StandbyPhase, State, VolumeOperation};
@@ -76,14 +75,14 @@ impl ClusterVolumes for Control {
         check_name(&name)?;
         Access::current(&state)?.check_volume(&name)?;
         let node = resolve::node(&state, &message.node)?;
-        volumes::check_removal(&state, &name, &node).map_err(Status::failed_precondition)?;
+        volume_plugins::check_removal(&state, &name, &node).map_err(Status::failed_precondition)?;
         let host = &node.description.hostname;
         let users = state
             .volume(&name)
             .filter(|it| it.usable(node.id).is_some_and(|it| !it.shared));
         let mut users = users.into_iter().flat_map(|it| it.users_on(node.id));
         if let Some((user, _)) =
-            users.find(|(user, _)| volumes::on_loss(&state, user, &name).is_some())
+            users.find(|(user, _)| volume_home::on_loss(&state, user, &name).is_some())
         {
             return Err(Status::failed_precondition(format!(
                 "cannot remove volume {name} on node {host}: it is the current copy of {user}; remove that service, \
@@ -166,7 +165,7 @@ fn promotion_response(
     let volumes = copy.map_or(std::slice::from_ref(name), |copy| &copy.volumes);
     // The users are bound to the source until the promotion is committed.
     let nodes = copy.map(|copy| copy.source).into_iter().chain([node]);
-    let users = nodes.flat_map(|node| standby::users(state, node, volumes));
+    let users = nodes.flat_map(|node| standby_copy::users(state, node, volumes));
     let services = users.filter(|(_, service)| !service.spec.mode.is_job());
     let services = BTreeSet::from_iter(services.map(|(user, _)| user.service.to_string()));
     wire::PromoteStandbyResponse {
@@ -256,11 +255,11 @@ impl Control {
         let refusal =
             |reason| Status::failed_precondition(format!("cannot promote volume {name}: {reason}"));
         let copy =
-            standby::promotable(&state, name).map_err(|reason| refusal(reason.to_string()))?;
+            standby_copy::promotable(&state, name).map_err(|reason| refusal(reason.to_string()))?;
         if !message.force && fence::unstoppable_writer(&state, copy).is_some() {
             return Err(refusal(format!(
                 "skep cannot tell whether a task still writes to it; {}",
-                standby::command(&state, copy, name)
+                standby_copy::command(&state, copy, name)
             )));
         }
         if is_contradicted(copy) || !message.force && fence::awaits_lease(&state, copy) {

@@ -13,7 +13,7 @@ use skep_proto::service::Service;
 use skep_proto::shares;
 use skep_proto::task::Task;
 
-use crate::plan::volumes::is_live;
+use crate::plan::volume_home::is_live;
 use crate::state::backups::Restore;
 use crate::state::{State, slot_volumes};
 

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::decision::{BackupCall, BackupOutput, CallId, Decisions, Observations};
 use crate::plan::attempt;
-use crate::plan::volumes::is_live;
+use crate::plan::volume_home::is_live;
 use crate::state::backups::{DumpStage, Edit, Phase, Restore, ScriptStage};
 use crate::state::owners::restore_job;
 use crate::state::stacks::{Release, ReleaseSpec, StackRecord};

@@ -11,12 +11,11 @@ use skep_proto::spec::HealthTest;
 use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 
-use super::Refusal;
 use super::catalog::Snapshot;
 use super::version::check_updated;
-use super::{binds, mapping, sources, unavailable};
-use crate::plan::volumes::{Subject, described};
-use crate::plan::{filter, standby, volume_move};
+use super::{Refusal, binds, mapping, sources, unavailable};
+use crate::plan::volume_home::{Subject, described};
+use crate::plan::{moved_data, standby_copy, suitability, volume_move};
 use crate::state::backups::{DumpStage, Phase, Restore, Trial};
 use crate::state::volumes::{Volume, is_wanted};
 use crate::state::{Change, StandbyCapture, State, VolumeOperation, VolumeUser, slot_volumes};
@@ -136,9 +135,9 @@ pub(crate) fn plan_standby_drill(
     now: ClusterTime,
 ) -> Result<(Restore, StandbyCapture), Refusal> {
     let user = VolumeUser::new(&service.spec.name, Slot::Replica(slot));
-    let copies = standby::active(state).filter(|copy| {
-        let users = standby::users(state, copy.source, &copy.volumes);
-        standby::responds(state, copy.node) && users.iter().any(|(other, _)| **other == user)
+    let copies = standby_copy::active(state).filter(|copy| {
+        let users = standby_copy::users(state, copy.source, &copy.volumes);
+        standby_copy::responds(state, copy.node) && users.iter().any(|(other, _)| **other == user)
     });
     let copies = copies.filter_map(|copy| Some((copy, copy.capture?, state.node(copy.node)?)));
     let Some((copy, capture, node)) = copies.max_by_key(|(_, capture, _)| capture.at) else {
@@ -147,7 +146,7 @@ pub(crate) fn plan_standby_drill(
         )));
     };
     // A drill must not pass for a copy whose promotion would be refused.
-    if let Some(reason) = standby::obstacle(state, copy) {
+    if let Some(reason) = standby_copy::obstacle(state, copy) {
         return Err(Refusal(reason));
     }
 
@@ -386,7 +385,7 @@ pub(super) fn check_mounts(
 }
 
 pub(super) fn check_takes_tasks(node: &Node) -> Result<(), String> {
-    if filter::takes_tasks(node) {
+    if suitability::takes_tasks(node) {
         return Ok(());
     }
     let host = &node.description.hostname;
@@ -412,7 +411,7 @@ pub(super) fn switch(state: &State, restore: &Restore) -> Result<Vec<Change>, St
 
     let mut changes = Vec::new();
     for name in binds::recorded(state, restore) {
-        if volume_move::all(state)
+        if moved_data::all(state)
             .iter()
             .any(|record| record.phase.is_active() && record.has(name))
         {
@@ -555,7 +554,7 @@ fn check_user(
         return Ok(());
     };
     let host = &node.description.hostname;
-    if let Some(unfit) = filter::unsuitable(subject.spec, node) {
+    if let Some(unfit) = suitability::unsuitable(subject.spec, node) {
         return Err(format!(
             "{user} cannot run on {host}: {}; change its constraints, or scale it to 0 first",
             unfit.text()

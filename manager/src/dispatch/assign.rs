@@ -11,10 +11,11 @@ use std::sync::Arc;
 
 use skep_proto::assignment::{
     AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, SlotData,
+    TemplateInputs,
 };
 use skep_proto::backup::is_bind;
 use skep_proto::endpoint::ContainerEndpoint;
-use skep_proto::expand::{TemplateContext, TemplateInputs, has_templates};
+use skep_proto::expand::{TemplateContext, has_templates};
 use skep_proto::ids::{NetworkId, NodeId, ServiceId};
 use skep_proto::level::Feature;
 use skep_proto::network::Network;
@@ -29,8 +30,7 @@ use skep_proto::view::{
 
 use crate::plan::{fence, node_view};
 use crate::state::legacy::Release;
-use crate::state::slot_volumes::SlotVolume;
-use crate::state::slot_volumes::{self, template_labels};
+use crate::state::slot_volumes::{self, SlotVolume, template_labels};
 use crate::state::stacks::stack_of;
 use crate::state::{Holder, ServicePort, State, VolumeUser, local_endpoint};
 
@@ -226,7 +226,7 @@ fn template_inputs(
     spec: &TaskSpec,
     files: &[AssignedFile],
 ) -> Option<Arc<TemplateInputs>> {
-    let is_sole = crate::plan::volumes::is_sole(service);
+    let is_sole = crate::plan::volume_home::is_sole(service);
     if !is_sole && !has_templates(&spec.container) && !files.iter().any(|it| it.template) {
         return None;
     }

@@ -12,10 +12,9 @@ use super::{
 };
 use crate::plan::costs::{self, Cost, Facts, Kind, below_minimum, lost_quorum};
 use crate::plan::drain::unschedulable_after_drain;
-use crate::plan::level;
-use crate::plan::stop::{Guard, Purpose};
+use crate::plan::stop::{Guard, Purpose, victims};
 use crate::plan::{
-    fence, node_loss, nodes, predict_loss, preempt, service_summary, stateful, volumes,
+    fence, level, node_loss, nodes, predict_loss, service_summary, stateful, volume_home,
 };
 use crate::state::{State, Stop};
 
@@ -178,7 +177,7 @@ impl DrillPlanner<'_> {
                 |task: &Task| stateful::replaced_after(self.state, task) > Some(self.options.lasts);
             let waiting = self.state.tasks_on(drilled.node).filter(|task| runs(task));
             let waiting =
-                waiting.filter(|task| outlasts(task) || volumes::waits_for(self.state, task));
+                waiting.filter(|task| outlasts(task) || volume_home::waits_for(self.state, task));
             let waiting: BTreeSet<String> = waiting.map(|task| self.task_name(task)).collect();
             let left = left.into_iter().filter(|(task, _)| !waiting.contains(task));
             found.extend(left.take(3).map(|(task, why)| {
@@ -196,7 +195,7 @@ impl DrillPlanner<'_> {
         let state = self.state;
         if !state
             .tasks_on(node)
-            .any(|task| preempt::preempts(state, task.service))
+            .any(|task| victims::preempts(state, task.service))
         {
             return Vec::new();
         }

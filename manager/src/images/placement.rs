@@ -8,9 +8,9 @@ use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::node::{Availability, Node, NodeState};
 use skep_proto::task::TaskState;
 
-use crate::plan::level;
 pub(crate) use crate::plan::own_images::cluster_only;
-use crate::plan::{Liveness, SessionState, filter};
+use crate::plan::suitability;
+use crate::plan::{Liveness, SessionState};
 use crate::state::State;
 
 /// The copies that the cluster keeps of such an image.
@@ -135,7 +135,7 @@ impl Placement<'_> {
                 .description
                 .labels
                 .contains_key(HostProblem::DiskSpace.label())
-            && services.any(|service| filter::unsuitable(&service.spec.task, node).is_none())
+            && services.any(|service| suitability::unsuitable(&service.spec.task, node).is_none())
     }
 
     /// Returns the nodes that are to fetch the image.
@@ -147,7 +147,7 @@ impl Placement<'_> {
         let can_fetch = |node: &Node| {
             let heard = self.seen.nodes.get(&node.id);
             heard.is_some_and(|it| it.session == SessionState::Open)
-                && !level::is_outdated(node)
+                && !suitability::is_outdated(node)
                 && attempt(node.id) != Some(Attempt::Failed)
         };
         let busy = self.with_tasks();

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::constraint::{Constraint, Key};
-use skep_proto::expand::may_name_slot;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::run::{CLIENT_TIMEOUT, RunClient, SERVICE_LABEL};
 use skep_proto::service::Service;
 use skep_proto::spec::{LogDriver, Mount, MountSource, STACK_LABEL, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::template::may_name_slot;
 use skep_proto::time::WallTime;
 
 use crate::decision::{Decisions, Observations};

@@ -217,7 +217,7 @@ fn networks_of(draft: &Draft<'_>, task: &Task) -> Option<Vec<NetworkId>> {
         .ports
         .iter()
         .any(|port| port.mode == PublishMode::Ingress)
-        || Predefined::of_task(spec).is_none()
+        || spec.predefined_network().is_none()
             && !crate::plan::routes::requested(&draft.state, &service.spec).is_empty()
     {
         networks.push(draft.state.ingress()?.id);

@@ -8,7 +8,7 @@ use skep_proto::spec::{RestartCondition, RestartPolicy};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use crate::state::{Restarts, STEADY_AFTER, State};
+use crate::state::{Restarts, Run, STEADY_AFTER, State};
 
 /// A task outlives a point in time when it runs for at least this much longer: reports of starts and ends lag a little.
 const LEAST_MARGIN: Duration = Duration::from_secs(1);
@@ -113,7 +113,7 @@ pub(crate) fn interrupted<'a>(
     let times = state.times(last.id);
     if state
         .run_in(service.id, slot)
-        .is_some_and(|run| !super::cron::belongs_to(state, last, run))
+        .is_some_and(|run| !belongs_to(state, last, run))
     {
         return None;
     }
@@ -184,4 +184,14 @@ pub(crate) fn end_of(task: &Task) -> String {
         }
         (error, _) => format!("{}: {error}", status.state),
     }
+}
+
+/// Whether a task is or was one of a run's.
+pub(crate) fn belongs_to(state: &State, task: &Task, run: &Run) -> bool {
+    run.has(task.slot)
+        && state
+            .times(task.id)
+            .stopping
+            .is_none_or(|at| at > run.started.0)
+        && run.ended.is_none_or(|(at, _)| task.created < at)
 }

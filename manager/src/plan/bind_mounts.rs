@@ -9,7 +9,8 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Task, TaskState};
 
 use super::draft::Draft;
-use super::filter::{self, Unfit};
+use super::filter;
+use super::suitability::{self, Unfit};
 use crate::state::{FAILURES_KEPT, State, slot_volumes};
 
 /// Returns a directory that tasks with both specs write to.
@@ -63,7 +64,7 @@ pub(super) fn place(
     // The predecessor is about to free its ports and reservations.
     let is_stopping = last.desired > TaskState::Running && !last.status.state.ended();
     let is_occupied = unfit == Unfit::Former
-        || Some(&unfit) == filter::occupied(state, service, spec, node).as_ref();
+        || Some(&unfit) == suitability::occupied(state, service, spec, node).as_ref();
     (is_stopping && is_occupied).then_some(Err(Unfit::Former))
 }
 

@@ -9,13 +9,12 @@ use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
+use super::attempt::belongs_to;
+use super::claim::{Claim, claim};
+use super::{restart_policy, task_edits};
+use crate::plan::attempt;
 use crate::plan::draft::Draft;
-use crate::plan::orchestrate::{self, Claim, claim};
-use crate::plan::{attempt, restart};
 use crate::state::{Run, State};
-
-/// Restarts of a task in one run, unless the restart policy has a limit. Without one, a failing run would never end.
-pub(super) const DEFAULT_MAX_RESTARTS: u32 = 3;
 
 pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
     let Some(job) = draft.state.job(service.id).filter(|it| it.has_run).cloned() else {
@@ -28,11 +27,11 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
         let is_outdated =
             task.status.state < TaskState::Starting && task.template != service.template;
         if claim(&draft.state, service, task.slot) == Claim::Empty {
-            orchestrate::empty(draft, service.id, task.slot);
+            task_edits::empty(draft, service.id, task.slot);
         } else if task.desired <= TaskState::Running
             && (is_outdated || !job.running().any(|it| it.has(task.slot)))
         {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
         }
     }
     let max = match service.spec.mode {
@@ -47,7 +46,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
             .iter()
             .filter_map(|slot| wanted(state, service, *slot));
         let mut active = tasks
-            .filter(|it| restart::still_counts(state, service, it))
+            .filter(|it| restart_policy::still_counts(state, service, it))
             .count();
         slots.retain(|slot| {
             wanted(state, service, *slot).is_none() && claim(state, service, *slot) == Claim::Fill
@@ -57,7 +56,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
                 break;
             }
             if attempt::interrupted(&draft.state, service, slot).is_none()
-                && orchestrate::start_new_task(draft, service, slot)
+                && task_edits::start_new_task(draft, service, slot)
             {
                 active = active.saturating_add(1);
             }
@@ -79,16 +78,6 @@ fn wanted<'a>(state: &'a State, service: &Service, slot: Slot) -> Option<&'a Arc
         .find(|it| it.desired <= TaskState::Running)
 }
 
-/// Whether a task is or was one of a run's.
-pub(crate) fn belongs_to(state: &State, task: &Task, run: &Run) -> bool {
-    run.has(task.slot)
-        && state
-            .times(task.id)
-            .stopping
-            .is_none_or(|at| at > run.started.0)
-        && run.ended.is_none_or(|(at, _)| task.created < at)
-}
-
 /// Returns `None` while a task of the run may still succeed.
 pub(crate) fn result(state: &State, service: &Service, run: &Run) -> Option<Result<(), String>> {
     if matches!(service.spec.mode, Mode::ReplicatedJob { total: 0, .. }) {
@@ -99,7 +88,7 @@ pub(crate) fn result(state: &State, service: &Service, run: &Run) -> Option<Resu
         // A node of a global job may stop taking tasks during the run.
         let is_refilled = claim(state, service, slot) == Claim::Fill;
         let last = match wanted(state, service, slot) {
-            Some(task) if is_refilled && restart::still_counts(state, service, task) => {
+            Some(task) if is_refilled && restart_policy::still_counts(state, service, task) => {
                 return None;
             }
             Some(task)

@@ -8,7 +8,6 @@ use skep_proto::option::{VolumeLoss, VolumeWriters};
 use skep_proto::spec::{Mount, MountSource, TaskSpec};
 use skep_proto::task::Task;
 
-use super::volumes;
 use crate::state::{State, VolumeUser, slot_volumes};
 
 /// Something that a task has written on its node, and that a task on another node would lack.
@@ -119,15 +118,6 @@ pub(super) fn share_of<'a>(state: &'a State, task: &Task) -> Option<&'a str> {
     shares.find(|source| service.spec.is_per_slot(source))
 }
 
-/// Whether a task's service has not agreed to go on without this data.
-pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
-    match data {
-        Data::Directory(_) if !state.has(Feature::SlotData) => !is_disposable(state, task),
-        Data::Volume(_) | Data::Directory(_) => volumes::waits_for(state, task),
-        Data::Anonymous => false,
-    }
-}
-
 /// Whether the only replica of a service has an anonymous volume, which its next task takes over. It may first write to that when
 /// it stops.
 pub(super) fn has_anonymous_data(state: &State, task: &Task) -> bool {
@@ -164,4 +154,9 @@ pub(super) fn writes(state: &State, task: &Task) -> bool {
         let mut mounts = spec.container.mounts.iter();
         spec.fenced || mounts.any(|mount| !mount.read_only && outlives(mount))
     }) || has_anonymous_data(state, task)
+}
+
+/// Whether a task writes to data that the next task of its slot gets.
+pub(in crate::plan) fn writes_data(state: &State, task: &Task) -> bool {
+    writes(state, task)
 }

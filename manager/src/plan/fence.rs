@@ -20,7 +20,7 @@ use skep_proto::task::{LEASE, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::draft::Draft;
-use super::{SessionState, data, node_loss, orchestrate};
+use super::{SessionState, data, node_loss, task_edits};
 use crate::state::{Change, Standby, StandbyPhase, State, slot_volumes};
 
 /// How long the last lease is waited for. The margin covers clocks that differ in rate, and the kill itself.
@@ -404,7 +404,7 @@ fn end_unrenewed(draft: &mut Draft<'_>) {
             draft.wake(draft.now.after(WITNESS_CHECK));
         } else if !draft.full_for(task.id) {
             if task.desired <= TaskState::Running {
-                orchestrate::end(draft, task.id);
+                task_edits::end(draft, task.id);
             }
             draft.change(orphaned(task.id, EXPIRED, draft.wall));
         }

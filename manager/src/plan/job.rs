@@ -10,9 +10,9 @@ use skep_proto::service::Service;
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
+use super::claim::{Claim, claim};
 use super::draft::Draft;
-use super::orchestrate::{self, Claim, claim};
-use super::restart;
+use super::{restart_policy, task_edits};
 
 pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
     let Mode::ReplicatedJob {
@@ -30,12 +30,12 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
             return;
         }
         if claim(&draft.state, service, task.slot) != Claim::Fill {
-            orchestrate::empty(draft, service.id, task.slot);
+            task_edits::empty(draft, service.id, task.slot);
         } else if task.desired <= TaskState::Running && task.template != service.template {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
         } else if task.desired <= TaskState::Running {
             held.insert(task.slot);
-            if restart::still_counts(&draft.state, service, task) {
+            if restart_policy::still_counts(&draft.state, service, task) {
                 active = active.saturating_add(1);
             }
         }
@@ -44,7 +44,7 @@ pub(super) fn advance(draft: &mut Draft<'_>, service: &Service) {
         if active >= max_concurrent || draft.full() {
             return;
         }
-        if !held.contains(&slot) && orchestrate::start_new_task(draft, service, slot) {
+        if !held.contains(&slot) && task_edits::start_new_task(draft, service, slot) {
             active = active.saturating_add(1);
         }
     }

@@ -7,6 +7,7 @@ use skep_proto::level::{KNOWN, MINIMUM, MINIMUM_VERSION};
 use skep_proto::node::Node;
 
 use super::draft::Draft;
+use super::suitability::is_outdated;
 use crate::state::{Change, Entry, State, VolumeOperation};
 
 /// Why a state that an old release has stored cannot be changed yet.
@@ -100,14 +101,6 @@ pub fn too_old_to_manage(cluster: &Cluster, level: u32) -> Option<String> {
             )
         })
     })
-}
-
-/// Whether a node is known to run a release below the minimum. It keeps its session and its tasks, and gets no new work.
-pub(crate) fn is_outdated(node: &Node) -> bool {
-    let description = &node.description;
-    // The first release reports its version, but no level.
-    let has_reported = description.level > 0 || !description.engine.is_empty();
-    has_reported && !description.is_supported()
 }
 
 /// Returns the refusal for work on a node that [`is_outdated`].

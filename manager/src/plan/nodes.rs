@@ -13,8 +13,8 @@ use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
 use super::liveness::{RESTART_GRACE, SessionState, Unresponsive};
-use super::stop::{self, Purpose};
-use super::{attempt, fence, filter, node_loss, orchestrate, stateful};
+use super::task_edits::{self, stop_guarded};
+use super::{attempt, fence, filter, node_loss, stateful, stop, suitability};
 use crate::state::{Change, State};
 
 /// A task that is never restarted stays wanted for this long on a node that is down. Nothing takes its place, so giving it
@@ -195,19 +195,7 @@ fn drain(draft: &mut Draft<'_>, node: &Node) {
         return stop_guarded(draft, tasks);
     }
     for task in tasks {
-        orchestrate::end(draft, task.id);
-    }
-}
-
-/// Stops those of the tasks that the guard allows a drain to stop now.
-pub(super) fn stop_guarded(draft: &mut Draft<'_>, mut tasks: Vec<Arc<Task>>) {
-    let mut guard = draft.guard();
-    tasks.retain(|task| guard.grant(task, Purpose::Drain));
-    if let Some(at) = guard.next_change() {
-        draft.wake(at);
-    }
-    for task in tasks {
-        orchestrate::end(draft, task.id);
+        task_edits::end(draft, task.id);
     }
 }
 
@@ -261,7 +249,7 @@ fn withdraw_outdated(draft: &mut Draft<'_>, node: NodeId) {
                 && service.template != task.template
         });
         if is_outdated && task.desired <= TaskState::Running {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
         }
     }
 }
@@ -303,7 +291,7 @@ fn evict_from_down_node(
             waits |= turn.is_some_and(|turn| turn > draft.now);
             draft.wake(at);
         } else {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
         }
     }
     if waits && !node.status.paced {
@@ -338,9 +326,9 @@ fn enforce(draft: &mut Draft<'_>, node: &Node) {
             let sum = things.get(kind).copied().unwrap_or_default();
             sum.saturating_add(*amount) > has.generic.get(kind).copied().unwrap_or_default()
         };
-        let unfit = filter::unsuitable(&spec, node).is_some() || is_stuck(&task, &spec, node);
+        let unfit = suitability::unsuitable(&spec, node).is_some() || is_stuck(&task, &spec, node);
         if short || spec.generic.iter().any(lacks) || unfit {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
             continue;
         }
         kept = sum;
@@ -385,7 +373,7 @@ fn orphan(draft: &mut Draft<'_>) {
 fn give_up_all(draft: &mut Draft<'_>, node: NodeId, why: &str) {
     for task in live_on(draft, node) {
         if task.desired <= TaskState::Running {
-            orchestrate::end(draft, task.id);
+            task_edits::end(draft, task.id);
         }
         if fence::is_fenced(&draft.state, &task) || fence::is_leased(&draft.state, &task) {
             fence::revoke(draft, task.id);

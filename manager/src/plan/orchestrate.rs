@@ -3,20 +3,18 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, ServiceId, TaskId};
-use skep_proto::node::{Availability, NodeState};
+use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, UpdateOrder};
-use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
-use skep_proto::time::ClusterTime;
+use skep_proto::task::{Slot, Task, TaskState};
 
-use super::data;
+use super::claim::{Claim, all_slots, claim};
 use super::draft::{Draft, Slots};
 use super::routes::trial;
 use super::stop::{self, Purpose};
-use super::{MAX_PASS_OBJECTS, attempt, cron, filter, job, scale_down, update};
-use crate::state::owners::Owner;
-use crate::state::{Change, State};
+use super::task_edits::{empty, end, put_from, put_new, start_new_task};
+use super::{MAX_PASS_OBJECTS, attempt, cron, job, scale_down, slot_template, update};
+use crate::state::State;
 
 pub(super) fn fill_slots(draft: &mut Draft<'_>) {
     let mut services = draft.services();
@@ -79,81 +77,6 @@ pub(super) fn fill_slots(draft: &mut Draft<'_>) {
             empty(draft, id, slot);
         }
     }
-}
-
-/// The desired state of a slot.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Claim {
-    /// One task that is desired to run, or has run to completion.
-    Fill,
-    /// Existing tasks stay and no new ones are created: the slot's node is paused, drained or not up, or its
-    /// scheduled job has no run in it.
-    Keep,
-    /// No tasks.
-    Empty,
-}
-
-/// Returns the desired state of a slot of the service.
-pub(super) fn claim(state: &State, service: &Service, slot: Slot) -> Claim {
-    if service.spec.is_scheduled() && service.removed.is_none() {
-        return match (state.run_in(service.id, slot), slot) {
-            (_, Slot::Node(node)) if state.node(node).is_none() => Claim::Empty,
-            (None, _) => Claim::Keep,
-            (Some(_), Slot::Replica(_)) => Claim::Fill,
-            (Some(_), Slot::Node(node)) => claim_on(state, service, node),
-        };
-    }
-    let (Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. }) =
-        service.spec.mode
-    else {
-        return match slot {
-            Slot::Node(node) if service.removed.is_none() => claim_on(state, service, node),
-            _ => Claim::Empty,
-        };
-    };
-    match slot {
-        Slot::Replica(number) if service.removed.is_none() && (1..=wanted).contains(&number) => {
-            Claim::Fill
-        }
-        _ => Claim::Empty,
-    }
-}
-
-/// A global service has a slot on every node that meets the constraints and platform of its newest spec. Resources and
-/// ports are ignored here: a task that lacks them stays pending with that reason.
-fn claim_on(state: &State, service: &Service, id: NodeId) -> Claim {
-    let (Some(node), Some(spec)) = (state.node(id), service.templates.get(&service.template))
-    else {
-        return Claim::Empty;
-    };
-    if filter::unsuitable(spec, node).is_some() {
-        return Claim::Empty;
-    }
-    if node.status.state == NodeState::Up && node.spec.availability == Availability::Active {
-        Claim::Fill
-    } else {
-        Claim::Keep
-    }
-}
-
-/// Returns the desired and the existing slots of the service, in ascending order.
-pub(super) fn all_slots(state: &State, service: &Service) -> Vec<Slot> {
-    let mut slots: Vec<Slot> = match service.spec.mode {
-        _ if service.removed.is_some() => Vec::new(),
-        Mode::Replicated { replicas: wanted } | Mode::ReplicatedJob { total: wanted, .. } => {
-            (1..=wanted).map(Slot::Replica).collect()
-        }
-        Mode::Global | Mode::GlobalJob => state.nodes().map(|node| Slot::Node(node.id)).collect(),
-    };
-    let there = slots.len();
-    for task in state.tasks_of(service.id) {
-        let known = slots.get(..there).unwrap_or_default();
-        if slots.last() != Some(&task.slot) && known.binary_search(&task.slot).is_err() {
-            slots.push(task.slot);
-        }
-    }
-    slots.sort_unstable();
-    slots
 }
 
 /// Returns the slots of a replicated service that need work, in ascending order: those with no task, with several, or
@@ -226,7 +149,7 @@ fn fill(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
                 && guard.check(task, Purpose::Handover).is_ok()
         });
         for task in leaving {
-            draft.replace(task.id, update::target_revision(service));
+            draft.replace(task.id, slot_template::target_revision(service));
         }
     }
 }
@@ -251,7 +174,7 @@ fn keep_working_version(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     }
 
     let state = &draft.state;
-    let is_unproven = |task: &&Arc<Task>| update::is_on_hold(state, service, task);
+    let is_unproven = |task: &&Arc<Task>| slot_template::is_on_hold(state, service, task);
     let Some(new) = state.tasks_in(service.id, slot).find(is_unproven) else {
         return;
     };
@@ -327,124 +250,4 @@ fn end_older(draft: &mut Draft<'_>, service: &Service, slot: Slot) {
     for task in older {
         end(draft, task);
     }
-}
-
-pub(super) fn end(draft: &mut Draft<'_>, task: TaskId) {
-    draft.change(Change::SetDesired {
-        task,
-        desired: TaskState::Shutdown,
-    });
-}
-
-pub(super) fn empty(draft: &mut Draft<'_>, service: ServiceId, slot: Slot) {
-    let tasks = draft.state.tasks_in(service, slot);
-    let tasks: Vec<TaskId> = tasks
-        .filter(|task| task.desired < TaskState::Remove)
-        .map(|task| task.id)
-        .collect();
-    for task in tasks {
-        draft.change(Change::SetDesired {
-            task,
-            desired: TaskState::Remove,
-        });
-    }
-}
-
-/// Creates a task. One with `start_at` is a restart of a task that exited by itself.
-pub(super) fn create_task(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    slot: Slot,
-    start_at: Option<ClusterTime>,
-) {
-    let waits = start_at.is_some_and(|at| at > draft.now);
-    let desired = if waits {
-        TaskState::Ready
-    } else {
-        TaskState::Running
-    };
-    put_new(draft, service, slot, (desired, start_at));
-}
-
-/// A new task. It is held until the one before it in its slot is over where two at once could spoil something: what a
-/// job does, or files; and where an update that stops first is at this slot.
-///
-/// A slot whose task was interrupted and is never restarted stays empty until the service has another spec; says whether
-/// there is a new task.
-pub(super) fn start_new_task(draft: &mut Draft<'_>, service: &Service, slot: Slot) -> bool {
-    if let Some(last) = attempt::interrupted(&draft.state, service, slot) {
-        let waits = service
-            .unfinished()
-            .is_some_and(|it| it.state.paused() || it.holds_back());
-        if waits || last.template == service.template {
-            return false;
-        }
-        put_from(
-            draft,
-            service,
-            service.template,
-            slot,
-            (TaskState::Ready, None),
-        );
-        return true;
-    }
-    let job = service.spec.mode.is_job();
-    let stops_first =
-        |it: &Update| it.config.order == UpdateOrder::StopFirst && it.replacing.contains(&slot);
-    let stops = |task: &Task| {
-        task.desired > TaskState::Running && service.unfinished().is_some_and(stops_first)
-    };
-    let in_the_way = {
-        let state = &draft.state;
-        let mut before = state.tasks_in(service.id, slot);
-        before.any(|task| {
-            !task.status.state.ended() && (job || stops(task) || data::writes(state, task))
-        })
-    };
-    if in_the_way {
-        put_new(draft, service, slot, (TaskState::Ready, None));
-    } else {
-        create_task(draft, service, slot, None);
-    }
-    true
-}
-
-fn put_new(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    slot: Slot,
-    start: (TaskState, Option<ClusterTime>),
-) {
-    let template = update::template_for(&draft.state, service, slot);
-    put_from(draft, service, template, slot, start);
-}
-
-fn put_from(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    template: u64,
-    slot: Slot,
-    (desired, start_at): (TaskState, Option<ClusterTime>),
-) {
-    // A command that a user has run by hand is never repeated, whatever has ended it.
-    if matches!(draft.base.owner(service), Some(Owner::Run(_)))
-        && draft.base.tasks_of(service.id).next().is_some()
-    {
-        return;
-    }
-    let task = Task {
-        id: draft.ids.task(),
-        version: 0,
-        service: service.id,
-        template,
-        slot,
-        node: None,
-        desired,
-        status: TaskStatus::of(TaskState::New, draft.wall),
-        created: draft.now,
-        start_at,
-        lease_end: None,
-        attachments: Vec::new(),
-    };
-    draft.change(Change::PutTask(Arc::new(task)));
 }

@@ -15,10 +15,10 @@ use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
+use super::claim::{self, Claim, claim};
 use super::heard::{LastHeard, POLL_INTERVAL};
-use super::orchestrate::{self, Claim, claim};
 use super::stop::{Conditions, Guard, Refusal};
-use super::{attempt, fence, filter, restart, routes, silent_peers, update};
+use super::{attempt, fence, filter, restart_policy, routes, silent_peers, suitability, update};
 use crate::state::slot_volumes::written_names;
 use crate::state::{Serving, State};
 
@@ -233,7 +233,7 @@ impl Survey<'_> {
 
     fn slots(&mut self, service: &Service) -> BTreeMap<Slot, SlotState> {
         let state = self.state;
-        let all = orchestrate::all_slots(state, service).into_iter();
+        let all = claim::all_slots(state, service).into_iter();
         let wanted = all.filter(|slot| claim(state, service, *slot) == Claim::Fill);
         wanted
             .map(|slot| (slot, self.slot(service, slot)))
@@ -276,7 +276,7 @@ impl Survey<'_> {
             return SlotState::Done;
         }
         if status.state.ended() {
-            return match restart::tries_again(state, service, task) {
+            return match restart_policy::tries_again(state, service, task) {
                 true => SlotState::Preparing,
                 false => given_up(service, task),
             };
@@ -489,7 +489,7 @@ fn no_node_takes_part(state: &State, service: &Service) -> Option<String> {
     let suits = || {
         state
             .nodes()
-            .any(|node| filter::unsuitable(spec, node).is_none())
+            .any(|node| suitability::unsuitable(spec, node).is_none())
     };
     let expected = match service.spec.mode {
         Mode::Global => suits(),
@@ -518,6 +518,6 @@ fn no_node_takes_part(state: &State, service: &Service) -> Option<String> {
     Some(format!(
         "{}: {}",
         service.spec.name,
-        filter::explain(&turned_away)
+        suitability::explain(&turned_away)
     ))
 }

@@ -17,13 +17,16 @@ use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
-use super::affinity::Rules;
+use super::affinity_rules::Rules;
 use super::draft::Draft;
-use super::filter::{self, Unfit, count};
+use super::filter::{self, count};
 use super::spread::{Candidates, Leaf, Rank};
 use super::stateful::{self, Home};
-use super::volumes::{self, Placement};
-use super::{attempt, bind_mounts, predecessors, preempt, silent_peers, update, volume_move};
+use super::suitability::{self, Unfit};
+use super::volume_wait::Placement;
+use super::{
+    attempt, bind_mounts, predecessors, preempt, silent_peers, volume_home, volume_move, volumes,
+};
 use crate::state::{Change, FAILURES_KEPT, Load, STEADY_AFTER, State};
 
 /// How long a service's failures on a node count against it.
@@ -93,8 +96,8 @@ fn is_tied(state: &State, task: &Task) -> bool {
         })
     };
     let spec = state.template(task.service, task.template);
-    spec.is_some_and(|it| !update::reserves_nothing(it))
-        && (is_updated() || volumes::waits_for(state, task))
+    spec.is_some_and(|it| !suitability::reserves_nothing(it))
+        && (is_updated() || volume_home::waits_for(state, task))
 }
 
 /// Orders tasks by lowest slot, because scaling down removes the highest: it then removes the unplaced tasks, and the
@@ -128,7 +131,7 @@ fn place_global(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks
         match unfit.or_else(|| filter::unfit_for_task(&draft.state, &task, &home)) {
             None => assign(draft, &task, home.id),
             Some(unfit) => {
-                let reason = filter::explain(&BTreeMap::from([(unfit, 1)]));
+                let reason = suitability::explain(&BTreeMap::from([(unfit, 1)]));
                 set_pending_reason(draft, &task, &reason);
             }
         }
@@ -166,7 +169,7 @@ fn place_directed(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
         return false;
     };
     let mut awaited = None;
-    let explain = |unfit| filter::explain(&BTreeMap::from([(unfit, 1)]));
+    let explain = |unfit| suitability::explain(&BTreeMap::from([(unfit, 1)]));
     let moved = volume_move::place(state, service, spec, &task);
     let place = moved.map(|it| it.map_err(|hold| hold.reason)).or_else(|| {
         if let Some(node) = super::rebalance::target(state, service, task.slot) {
@@ -222,7 +225,7 @@ fn place_awaiting(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, id:
         Some(_) if draft.full_for(id) => {}
         Some(Ok(node)) => assign(draft, &task, node),
         Some(Err(unfit)) => {
-            let reason = filter::explain(&BTreeMap::from([(unfit, 1)]));
+            let reason = suitability::explain(&BTreeMap::from([(unfit, 1)]));
             set_pending_reason(draft, &task, &reason);
         }
     }
@@ -243,7 +246,7 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
         let Some(task) = draft.state.task(*id).cloned() else {
             continue;
         };
-        let fits = |node: &Node| filter::occupied(&draft.state, service, spec, node);
+        let fits = |node: &Node| suitability::occupied(&draft.state, service, spec, node);
         match next_node(
             &draft.state,
             (
@@ -270,14 +273,14 @@ fn place_group(draft: &mut Draft<'_>, service: &Service, spec: &TaskSpec, tasks:
                 }
             }
             Err(own) if own.is_empty() => {
-                let reason = reason.get_or_insert_with(|| filter::explain(&turned_away));
+                let reason = reason.get_or_insert_with(|| suitability::explain(&turned_away));
                 set_pending_reason(draft, &task, reason);
             }
             Err(own) => {
                 let mut turned_away = turned_away.clone();
                 own.into_iter()
                     .for_each(|unfit| count(&mut turned_away, unfit));
-                set_pending_reason(draft, &task, &filter::explain(&turned_away));
+                set_pending_reason(draft, &task, &suitability::explain(&turned_away));
             }
         }
     }
@@ -484,13 +487,13 @@ fn rank(
 
 /// Whether a task with this spec would take resources that are being freed for another.
 fn is_claimed(draft: &Draft<'_>, spec: &TaskSpec, node: NodeId) -> bool {
-    draft.claims.contains_key(&node) && !update::reserves_nothing(spec)
+    draft.claims.contains_key(&node) && !suitability::reserves_nothing(spec)
 }
 
 fn assign(draft: &mut Draft<'_>, task: &Task, node: NodeId) {
     let spec = || draft.state.template(task.service, task.template);
     if !draft.claims.is_empty() && spec().is_some_and(|it| is_claimed(draft, it, node)) {
-        let reason = filter::explain(&BTreeMap::from([(Unfit::Claimed, 1)]));
+        let reason = suitability::explain(&BTreeMap::from([(Unfit::Claimed, 1)]));
         return set_pending_reason(draft, task, &reason);
     }
     let status = TaskStatus::of(TaskState::Assigned, draft.wall);

@@ -9,8 +9,10 @@ use skep_proto::ids::NodeId;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::orchestrate::{Claim, claim};
-use super::{Ids, Inputs, Liveness, Scope, SessionState, attempt, standby, volumes};
+use super::claim::{Claim, claim};
+use super::{
+    Ids, Inputs, Liveness, Scope, SessionState, attempt, standby, standby_copy, volume_home,
+};
 use crate::state::{Change, Entry, StandbyChange, State, VolumeOperation};
 
 /// A task that waits longer for its node counts as one without a place.
@@ -69,7 +71,7 @@ pub fn predict_loss(
                 .volume(name)
                 .filter(|it| it.usable(*node).is_some_and(|it| !it.shared));
             let mut users = local.into_iter().flat_map(|it| it.users_on(*node));
-            users.any(|(user, _)| volumes::on_loss(state, user, name).is_some())
+            users.any(|(user, _)| volume_home::on_loss(state, user, name).is_some())
         };
         for name in state.volumes_on(*node).filter(is_needed) {
             let mut copies = state
@@ -144,9 +146,9 @@ fn settled(
 
 /// Promotes one standby copy of a lost node's volumes, as the leader or a user would, and returns its ID.
 fn promote(state: &mut State, lost: &BTreeSet<NodeId>, now: ClusterTime) -> Option<u64> {
-    let copies = standby::active(state).filter(|copy| lost.contains(&copy.source));
+    let copies = standby_copy::active(state).filter(|copy| lost.contains(&copy.source));
     let copy = copies
-        .filter_map(|copy| standby::promotable(state, copy.volumes.first()?).ok())
+        .filter_map(|copy| standby_copy::promotable(state, copy.volumes.first()?).ok())
         .find(|copy| lost.contains(&copy.source))?;
 
     let id = copy.id;

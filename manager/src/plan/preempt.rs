@@ -3,11 +3,10 @@
 //! Nothing is stored. Each pass finds the pending task a node on which it fits once the stopping tasks have ended, and keeps
 //! the tasks that it places later off that node. Otherwise they would take what has been freed, and be displaced in turn.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::node::{Availability, Node};
 use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
@@ -15,14 +14,15 @@ use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::draft::Draft;
-use super::filter::{self, Unfit};
+use super::stop::victims::{
+    Need, assume_stopped, cost, is_shortage, is_stopping, preempts, stopped, victims,
+};
 use super::stop::{Conditions, Guard, Purpose};
-use super::volumes::{self, Placement};
-use super::{Ids, Inputs, Liveness, Scope, orchestrate, shutdown, update, volume_move};
+use super::suitability::{self, Unfit};
+use super::volume_wait::Placement;
+use super::{Ids, Inputs, Liveness, Scope, filter, shutdown, task_edits, volume_move, volumes};
 use crate::state::{Change, State};
 
-/// Partial selections that the search for the cheapest tasks keeps. Beyond that, its result may not be the cheapest.
-const MAX_SELECTIONS: usize = 256;
 /// The tasks that `task why` names for one node.
 const MAX_NOTES: usize = 3;
 
@@ -67,7 +67,7 @@ pub(super) fn free_places(
             continue;
         };
         for victim in victims {
-            orchestrate::end(draft, victim.id);
+            task_edits::end(draft, victim.id);
             assume_stopped(later, victim.id);
         }
         assume_placed(later, task.id, node);
@@ -112,7 +112,7 @@ pub(super) fn notes(
     let notes = live.filter_map(|task| {
         state
             .template(task.service, task.template)
-            .filter(|it| !update::reserves_nothing(it))?;
+            .filter(|it| !suitability::reserves_nothing(it))?;
         let name = format!("{}.{}", state.service(task.service)?.spec.name, task.slot);
         if displaces(task.service, service.id) {
             return Some(format!(
@@ -135,14 +135,6 @@ pub(super) fn awaited_stops(state: &State) -> Vec<Change> {
         .tasks_where(is_stopping)
         .map(|it| stopped(it.id))
         .collect()
-}
-
-pub(crate) fn preempts(state: &State, service: ServiceId) -> bool {
-    state.placement(service).is_some_and(|it| it.preempts)
-}
-
-fn is_shortage(unfit: &Unfit) -> bool {
-    matches!(unfit, Unfit::Cpu | Unfit::Memory | Unfit::Generic(_))
 }
 
 /// Whether a task is started beside one that can stay, as in a rebalance, or whose place it is about to get.
@@ -171,24 +163,6 @@ fn replaces_drained(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Whether a service preempts, and a task of its newest spec would fit on `node` in the state `later` once the stopping
-/// tasks and those that it may displace have ended.
-pub(super) fn has_place(guard: Guard<'_>, later: &State, service: &Service, node: &Node) -> bool {
-    if !preempts(later, service.id) {
-        return false;
-    }
-    let mut stopped = later.draft();
-    for task in later.tasks_on(node.id).filter(|task| is_stopping(task)) {
-        assume_stopped(&mut stopped, task.id);
-    }
-    let need = Need {
-        service,
-        spec: &service.spec.task,
-        is_drained: false,
-    };
-    victims(guard, &stopped, need, node).is_some()
-}
-
 /// Returns the only node that can get a task, `Some(None)` if any can, or `None` if it waits for more than a place.
 fn allowed_node(
     draft: &Draft<'_>,
@@ -212,10 +186,6 @@ fn allowed_node(
     }
 }
 
-fn is_stopping(task: &Task) -> bool {
-    task.desired > TaskState::Running && !task.status.state.ended()
-}
-
 /// The state once the stopping tasks have ended and those that wait for them are placed.
 fn once_stopped(draft: &Draft<'_>) -> State {
     let mut later = draft.state.draft();
@@ -230,15 +200,6 @@ fn once_stopped(draft: &Draft<'_>) -> State {
     later
 }
 
-fn stopped(task: TaskId) -> Change {
-    let status = TaskStatus::of(TaskState::Shutdown, WallTime::default());
-    Change::Observed { task, status }
-}
-
-fn assume_stopped(state: &mut State, task: TaskId) {
-    drop(state.try_change(state.applied(), state.time(), &stopped(task)));
-}
-
 fn assume_placed(state: &mut State, task: TaskId, node: NodeId) {
     if let Some(task) = state.task(task) {
         let status = TaskStatus::of(TaskState::Assigned, WallTime::default());
@@ -249,135 +210,6 @@ fn assume_placed(state: &mut State, task: TaskId, node: NodeId) {
         });
         drop(state.try_change(state.applied(), state.time(), &Change::PutTask(placed)));
     }
-}
-
-/// A task that needs a place.
-#[derive(Clone, Copy)]
-struct Need<'a> {
-    service: &'a Service,
-    spec: &'a TaskSpec,
-    /// It replaces a task of a drained node, so what it displaces is a planned stop.
-    is_drained: bool,
-}
-
-/// Returns the cheapest tasks without which the one in need fits on `node`, if there are any.
-fn victims(
-    mut guard: Guard<'_>,
-    later: &State,
-    need: Need<'_>,
-    node: &Node,
-) -> Option<Vec<Arc<Task>>> {
-    let Need { service, spec, .. } = need;
-    let unfit = filter::all_unfit(later, service, spec, node);
-    if !unfit.iter().all(is_shortage) {
-        return None;
-    }
-    let (has, options) = (&node.description, later.placement(service.id)?);
-    let short = later
-        .load_of(node.id)
-        .reserved
-        .plus(spec.reservations)
-        .less(has.resources);
-    let amount = |of: &BTreeMap<String, u64>, kind| of.get(kind).copied().unwrap_or_default();
-    let generic = spec.generic.iter().map(|(kind, wanted)| {
-        wanted
-            .saturating_add(later.generic_taken(node.id, kind))
-            .saturating_sub(amount(&has.generic, kind))
-    });
-    let missing = [short.nano_cpus, short.memory]
-        .into_iter()
-        .chain(generic)
-        .collect();
-    let is_followed = |task: &Task| {
-        let mut rules = options.affinity.iter().filter(|it| !it.away);
-        rules.any(|rule| {
-            later
-                .service_named(&rule.service)
-                .is_some_and(|it| it.id == task.service)
-        })
-    };
-    let mut tasks = Vec::from_iter(later.tasks_on(node.id).filter(|it| {
-        !it.status.state.ended()
-            && later.priority(it.service) < options.priority
-            && !is_followed(it)
-            && guard.check(it, Purpose::Preemption).is_ok()
-    }));
-    tasks.sort_by_key(|it| {
-        (
-            later.priority(it.service),
-            guard.is_healthy(it),
-            Reverse(it.slot),
-        )
-    });
-    if need.is_drained {
-        keep_minimum(&mut guard, later, &mut tasks);
-    }
-    let offers = tasks.into_iter().filter_map(|task| {
-        let its = later.template(task.service, task.template)?;
-        let generic = spec.generic.keys().map(|kind| amount(&its.generic, kind));
-        let frees = [its.reservations.nano_cpus, its.reservations.memory]
-            .into_iter()
-            .chain(generic);
-        Some((task.clone(), frees.collect()))
-    });
-    cheapest(missing, offers, |task| later.priority(task.service))
-}
-
-/// Drops the healthy tasks that their services cannot spare.
-fn keep_minimum(guard: &mut Guard<'_>, state: &State, tasks: &mut Vec<&Arc<Task>>) {
-    let mut spare: BTreeMap<ServiceId, usize> = BTreeMap::new();
-    tasks.retain(|task| {
-        let service = state.service(task.service);
-        let Some(service) = service.filter(|_| guard.is_healthy(task)) else {
-            return true;
-        };
-        let left = spare
-            .entry(service.id)
-            .or_insert_with(|| guard.spare_tasks(service));
-        let is_spare = *left > 0;
-        *left = left.saturating_sub(1);
-        is_spare
-    });
-}
-
-/// Orders selections by their highest priority, then by how many tasks have it, and so on down the priorities.
-fn cost(priorities: impl Iterator<Item = i32>) -> Vec<i32> {
-    let mut priorities = Vec::from_iter(priorities);
-    priorities.sort_unstable_by_key(|priority| Reverse(*priority));
-    priorities
-}
-
-/// Selects the offers with the lowest [`cost`] that cover all the missing amounts, and among those the earliest.
-fn cheapest<T: Clone>(
-    missing: Vec<u64>,
-    offers: impl Iterator<Item = (T, Vec<u64>)>,
-    priority: impl Fn(&T) -> i32,
-) -> Option<Vec<T>> {
-    let cost_of = |chosen: &[T]| cost(chosen.iter().map(&priority));
-    let covered = vec![0; missing.len()];
-    // The best selection for each remainder.
-    let mut selections = BTreeMap::from([(missing, Vec::<T>::new())]);
-    for (offer, amounts) in offers {
-        for (rest, mut chosen) in selections.clone() {
-            let rest: Vec<u64> = rest
-                .iter()
-                .zip(&amounts)
-                .map(|(rest, it)| rest.saturating_sub(*it))
-                .collect();
-            chosen.push(offer.clone());
-            if [&rest, &covered].iter().all(|it| {
-                selections
-                    .get(*it)
-                    .is_none_or(|best| cost_of(&chosen) < cost_of(best))
-            }) {
-                selections.insert(rest, chosen);
-            }
-        }
-        while selections.len() > MAX_SELECTIONS {
-            selections.pop_last();
-        }
-    }
-    selections.remove(&covered)
 }
 
 fn reason(state: &State, node: NodeId) -> String {
@@ -410,7 +242,7 @@ mod tests {
         ] {
             let offers = offers.into_iter().map(Vec::from).enumerate();
             assert_eq!(
-                super::cheapest(missing.into(), offers, |_| 0),
+                crate::plan::stop::victims::cheapest(missing.into(), offers, |_| 0),
                 expected,
                 "{missing:?}"
             );
@@ -428,7 +260,10 @@ mod tests {
             (11, vec![0, 90]),
         ] {
             let offers = offers.map(|(priority, amount)| (priority, vec![amount]));
-            let found = super::cheapest(vec![missing], offers.into_iter(), |offer| *offer);
+            let found =
+                crate::plan::stop::victims::cheapest(vec![missing], offers.into_iter(), |offer| {
+                    *offer
+                });
             assert_eq!(found, Some(expected), "{missing}");
         }
     }

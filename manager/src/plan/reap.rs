@@ -10,7 +10,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::deallocate::Acknowledged;
 use super::draft::{Draft, SlotFilter};
-use super::{attempt, stateful, update};
+use super::{attempt, slot_template, stateful};
 use crate::state::owners::Owner;
 use crate::state::{Change, State};
 
@@ -156,7 +156,7 @@ fn drop_templates(draft: &mut Draft<'_>, id: ServiceId) {
     let before = draft.base.tasks_of(id).chain(draft.state.tasks_of(id));
     let mut named: BTreeSet<u64> = before.map(|task| task.template).collect();
     named.insert(service.template);
-    named.extend(update::previous_template(&service));
+    named.extend(slot_template::previous_template(&service));
     let mut new = Service::clone(&service);
     new.templates.retain(|revision, _| named.contains(revision));
     if new.templates.len() < service.templates.len() {

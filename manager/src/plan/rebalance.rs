@@ -15,7 +15,7 @@ use skep_proto::task::{Slot, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::draft::Draft;
-use super::{filter, orchestrate};
+use super::{filter, suitability, task_edits};
 use crate::state::{Change, Serving, State};
 
 pub(crate) use moves::{NoMove, move_off};
@@ -96,7 +96,7 @@ fn enforce_deadline(draft: &mut Draft<'_>, service: &Service, rebalance: &Rebala
     let slots = old.flat_map(|old| state.tasks_in(service.id, old.slot));
     let new = slots.filter(|task| task.desired <= TaskState::Running && !state.gives_way(task));
     for task in new.map(|task| task.id).collect::<Vec<_>>() {
-        orchestrate::end(draft, task);
+        task_edits::end(draft, task);
     }
     let stopped = Service {
         rebalance: None,
@@ -187,7 +187,7 @@ fn end_trials(draft: &mut Draft<'_>, moves: &[TaskMove]) {
         trials.extend(new.map(|task| task.id));
     }
     for task in trials {
-        orchestrate::end(draft, task);
+        task_edits::end(draft, task);
     }
 }
 
@@ -234,7 +234,7 @@ fn excluded(state: &State) -> BTreeSet<NodeId> {
 pub(crate) fn available(state: &State) -> impl Iterator<Item = &Node> {
     let excluded = excluded(state);
     let nodes = state.nodes().map(AsRef::as_ref);
-    nodes.filter(move |node| filter::takes_tasks(node) && !excluded.contains(&node.id))
+    nodes.filter(move |node| suitability::takes_tasks(node) && !excluded.contains(&node.id))
 }
 
 #[cfg(test)]

@@ -8,14 +8,14 @@ use std::time::Duration;
 use skep_proto::backoff::Backoff;
 use skep_proto::ids::{ServiceId, TaskId};
 use skep_proto::service::Service;
-use skep_proto::spec::{RestartCondition, RestartPolicy};
+use skep_proto::spec::RestartPolicy;
 use skep_proto::task::{Slot, Task, TaskState};
-use skep_proto::time::ClusterTime;
 
+use super::claim::{self, Claim};
 use super::draft::{Draft, SlotFilter};
-use super::orchestrate::{self, Claim};
-use super::{attempt, cron, update};
-use crate::state::{Change, Restarts, State};
+use super::restart_policy::{policy, policy_of_drain};
+use super::{attempt, slot_template, task_edits};
+use crate::state::Change;
 
 /// Number of consecutive failures that use the policy's delay; after that, each delay is twice the previous one.
 const BACKOFF_AFTER: u32 = 3;
@@ -42,7 +42,7 @@ pub(super) fn make_new_attempts(draft: &mut Draft<'_>) {
         else {
             continue;
         };
-        if orchestrate::claim(&draft.state, &service, slot) != Claim::Fill {
+        if claim::claim(&draft.state, &service, slot) != Claim::Fill {
             continue;
         }
         // A task that failed while preparing, for example without disk space for its image, still waits out its delay:
@@ -59,8 +59,8 @@ pub(super) fn make_new_attempts(draft: &mut Draft<'_>) {
 }
 
 fn try_again(draft: &mut Draft<'_>, service: &Service, task: &Task) {
-    if update::given_up(&draft.state, service, task) {
-        orchestrate::end(draft, task.id);
+    if slot_template::given_up(&draft.state, service, task) {
+        task_edits::end(draft, task.id);
         return;
     }
     let spec = policy(&draft.state, service, task);
@@ -69,85 +69,16 @@ fn try_again(draft: &mut Draft<'_>, service: &Service, task: &Task) {
     };
     let ended = draft.state.times(task.id).ended.unwrap_or(draft.now);
     let failed = draft.state.failures_in_row(task);
-    orchestrate::end(draft, task.id);
+    task_edits::end(draft, task.id);
     if attempt::ended_with_machine(task) {
         // As after the loss of its node: no delay, and no attempt is used up.
-        orchestrate::start_new_task(draft, service, task.slot);
+        task_edits::start_new_task(draft, service, task.slot);
         return;
     }
     // If the task ended before its start time, the delay counts from that time.
     let from = task.start_at.map_or(ended, |start| start.max(ended));
     let start_at = from.after(delay(&spec, failed));
-    orchestrate::create_task(draft, service, task.slot, Some(start_at));
-}
-
-/// Whether a task is still active or will be restarted, rather than terminated for good.
-pub(super) fn still_counts(state: &State, service: &Service, task: &Task) -> bool {
-    !task.status.state.ended() || tries_again(state, service, task)
-}
-
-/// Whether a task that exited by itself is restarted.
-pub(super) fn tries_again(state: &State, service: &Service, task: &Task) -> bool {
-    policy(state, service, task).is_some()
-}
-
-/// Returns the policy under which a terminated task is restarted, or `None` if it is not.
-fn policy(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy> {
-    if service.spec.mode.is_job() && task.status.state == TaskState::Complete {
-        return None;
-    }
-    let template = update::template_for(state, service, task.slot);
-    let spec = service.templates.get(&template)?;
-    let ended = state.times(task.id).ended.unwrap_or(state.time());
-    let before = state.restarts(service.id, task.slot);
-    let before = before.filter(|before| before.template == template);
-    let mut policy = spec.restart.clone();
-    if service.spec.is_scheduled() && policy.max_attempts.is_none() {
-        (policy.max_attempts, policy.window) = (Some(cron::DEFAULT_MAX_RESTARTS), Duration::ZERO);
-    }
-    let has_attempts =
-        attempt::ended_with_machine(task) || !used_up(&policy, before.map(AsRef::as_ref), ended);
-    (should_restart(policy.condition, task.status.state) && has_attempts).then_some(policy)
-}
-
-/// Returns the policy for restarting a replacement that a draining task waits for. The restart condition and attempt
-/// limit are ignored: they apply to the running task, which is still the old one, and the drain would otherwise never
-/// finish.
-fn policy_of_drain(state: &State, service: &Service, task: &Task) -> Option<RestartPolicy> {
-    let mut others = state.tasks_in(service.id, task.slot);
-    let waits = others.any(|it| it.desired <= TaskState::Running && state.gives_way(it));
-    if !waits || service.updating().is_some() {
-        return None;
-    }
-    let template = update::template_for(state, service, task.slot);
-    let spec = service.templates.get(&template)?;
-    Some(spec.restart.clone())
-}
-
-fn should_restart(condition: RestartCondition, ended: TaskState) -> bool {
-    match condition {
-        RestartCondition::Any => true,
-        RestartCondition::OnFailure => ended != TaskState::Complete,
-        RestartCondition::None => false,
-    }
-}
-
-/// Whether the restart attempts are exhausted for a task that terminated at `ended`. The window is measured from then,
-/// not from now, so waiting does not change the result.
-fn used_up(policy: &RestartPolicy, before: Option<&Restarts>, ended: ClusterTime) -> bool {
-    let (Some(max), Some(before)) = (policy.max_attempts, before) else {
-        return policy.max_attempts == Some(0);
-    };
-    let attempts = if policy.window.is_zero() {
-        before.total
-    } else {
-        let within = before
-            .times
-            .iter()
-            .filter(|at| ended.since(**at) < policy.window);
-        u64::try_from(within.count()).unwrap_or(u64::MAX)
-    };
-    attempts >= u64::from(max)
+    task_edits::create_task(draft, service, task.slot, Some(start_at));
 }
 
 /// Returns the restart delay after `failed` consecutive failures, including this one.

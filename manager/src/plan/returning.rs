@@ -7,10 +7,9 @@ use std::sync::Arc;
 use skep_proto::node::NodeState;
 use skep_proto::task::{Task, TaskState};
 
-use super::data;
+use super::claim::{Claim, claim};
 use super::draft::Draft;
-use super::orchestrate::{Claim, claim};
-use super::{filter, orchestrate};
+use super::{data, suitability, task_edits};
 use crate::state::{Change, State};
 
 pub(super) fn take_back_tasks(draft: &mut Draft<'_>) {
@@ -26,7 +25,7 @@ pub(super) fn take_back_tasks(draft: &mut Draft<'_>) {
         for replacement in replacements {
             if replacement.status.state.ended() {
                 // Its error stays in the task history.
-                orchestrate::end(draft, replacement.id);
+                task_edits::end(draft, replacement.id);
             } else {
                 draft.change(Change::SetDesired {
                     task: replacement.id,
@@ -48,7 +47,7 @@ fn may_stay(draft: &Draft<'_>, task: &Task) -> bool {
     let (Some(node), Some(service)) = (node, state.service(task.service)) else {
         return false;
     };
-    let suits = |spec: &Arc<_>| filter::unsuitable(spec, node).is_none();
+    let suits = |spec: &Arc<_>| suitability::unsuitable(spec, node).is_none();
     let is_updated = match service.unfinished() {
         Some(update) => service.updating().is_some() && update.replacing.contains(&task.slot),
         None => task.template != service.template,

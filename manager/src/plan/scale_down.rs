@@ -17,7 +17,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::draft::Draft;
 use super::stop::{self, Purpose};
-use super::{affinity, attempt, orchestrate, update, volumes};
+use super::{affinity, attempt, slot_template, task_edits, volume_home};
 use crate::state::{Cause, Change, Serving, State};
 
 /// Runs before the surplus slots are emptied.
@@ -141,7 +141,9 @@ fn depends_on_slot(state: &State, spec: &TaskSpec) -> bool {
     expand::may_use_slot(&spec.container)
         || templates.any(|it| {
             let content = state.content(it.file, it.revision);
-            content.is_none_or(|it| expand::may_name_slot(&String::from_utf8_lossy(it.bytes())))
+            content.is_none_or(|it| {
+                skep_proto::template::may_name_slot(&String::from_utf8_lossy(it.bytes()))
+            })
         })
 }
 
@@ -181,13 +183,13 @@ fn keep_running(draft: &mut Draft<'_>, service: &Service, replicas: u32, surplus
         (!wanted.iter().any(stays)).then_some((placed, slot))
     });
     // A slot with data keeps it, even while it has no task that runs.
-    let vacant = vacant.filter(|(_, slot)| !volumes::has_record(state, service, *slot));
+    let vacant = vacant.filter(|(_, slot)| !volume_home::has_record(state, service, *slot));
     let vacant: BTreeSet<(bool, Slot)> = vacant.collect();
     for ((_, slot), task) in vacant.into_iter().zip(surplus) {
         if draft.full() {
             return;
         }
-        orchestrate::empty(draft, service.id, slot);
+        task_edits::empty(draft, service.id, slot);
         let kept = Task {
             slot,
             ..Task::clone(task)
@@ -310,7 +312,7 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
             .filter(|it| it.id != old.id && it.desired <= TaskState::Running)
             .collect();
         let is_prepared =
-            matches!(new[..], [only] if update::is_prepared_beside(&service, old, only));
+            matches!(new[..], [only] if slot_template::is_prepared_beside(&service, old, only));
         let is_futile =
             || new.iter().copied().any(hopeless) && !affinity::needs_move(state, &service, old);
         if !is_prepared && (super::rebalance::is_held_by_update(state, &service) || is_futile()) {
@@ -320,7 +322,7 @@ pub(super) fn end_moves_of(draft: &mut Draft<'_>, id: ServiceId) {
         }
     }
     for task in called_off {
-        orchestrate::end(draft, task);
+        task_edits::end(draft, task);
     }
     if moving != service.moving {
         draft.change(Change::PutService(Arc::new(Service {

@@ -11,8 +11,8 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Task, TaskState};
 
 use super::draft::Draft;
-use super::filter::{self, Unfit};
-use super::{data, node_loss, orchestrate, stateful};
+use super::suitability::Unfit;
+use super::{data, filter, node_loss, stateful, task_edits};
 use crate::state::State;
 
 /// Stops the running tasks of `nodes`. Other tasks get no traffic, so their node stops them by itself.
@@ -31,7 +31,7 @@ pub(super) fn stop_tasks(draft: &mut Draft<'_>, nodes: &BTreeSet<NodeId>) {
             if draft.full() {
                 return;
             }
-            orchestrate::end(draft, task);
+            task_edits::end(draft, task);
         }
     }
 }

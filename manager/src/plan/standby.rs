@@ -1,4 +1,4 @@
-//! Standby copies: which ones services ask for, which nodes can keep them, and when one may be promoted. Pure.
+//! Which standby copies services ask for, and on which nodes. Pure.
 
 mod promotion;
 
@@ -7,18 +7,20 @@ use std::collections::BTreeSet;
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
-use skep_proto::node::{Node, NodeState};
+use skep_proto::node::Node;
 use skep_proto::option::StandbyOptions;
 use skep_proto::service::Service;
 use skep_proto::task::Slot;
 use skep_proto::time::WallTime;
 
+use super::standby_copy::{active, responds, unfit, users};
+use super::volume_home::Subject;
 use super::volume_move::prepare;
-use super::volumes::{self, Subject};
-use super::{filter, volume_move};
-use crate::state::{Standby, StandbyPhase, State, VolumeUser};
-pub use promotion::{Refusal, promotable, promotion};
-pub(crate) use promotion::{command, failover, gap, has_lost_source, obstacle};
+use super::{moved_data, suitability};
+use crate::state::{Standby, State};
+pub use promotion::promotion;
+
+pub(crate) use promotion::{failover, gap};
 
 /// Volumes on one node that tasks mount together. A standby copy has all of them, as a move does.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -35,11 +37,6 @@ impl VolumeSet {
     }
 }
 
-pub(crate) fn active(state: &State) -> impl Iterator<Item = &Standby> {
-    let all = state.standbys();
-    all.filter(|standby| standby.phase == StandbyPhase::Active)
-}
-
 /// Returns the volume, the host name and the time of each standby copy. It has all writes before that time.
 pub fn capture_times(state: &State) -> impl Iterator<Item = (&str, String, Option<WallTime>)> {
     active(state).flat_map(move |standby| {
@@ -47,25 +44,6 @@ pub fn capture_times(state: &State) -> impl Iterator<Item = (&str, String, Optio
         let names = standby.volumes.iter();
         names.map(move |name| (name.as_str(), state.host(standby.node), time))
     })
-}
-
-/// Returns the slots that mount one of these volumes, and have their data on `source`.
-pub(crate) fn users<'a>(
-    state: &'a State,
-    source: NodeId,
-    names: &[String],
-) -> Vec<(&'a VolumeUser, &'a Service)> {
-    let mut found = BTreeSet::new();
-    for name in names {
-        let bound = state
-            .volume(name)
-            .into_iter()
-            .flat_map(|volume| volume.users_on(source));
-        let bound = bound.map(|(user, _)| user);
-        found.extend(bound.filter(|user| volumes::on_loss(state, user, name).is_some()));
-    }
-    let with_service = |user: &'a VolumeUser| Some((user, &**state.service_named(&user.service)?));
-    found.into_iter().filter_map(with_service).collect()
 }
 
 /// Returns the service that asks for a standby copy, with its options. Of several, the shortest interval counts.
@@ -107,7 +85,7 @@ fn set_of(subject: &Subject<'_>) -> Option<VolumeSet> {
         let binding = volume.users.get(&subject.user)?;
         let source = state.node(binding.node).filter(|_| binding.writable)?;
         let is_plain = volume.usable(source.id).is_some_and(|copy| !copy.directory);
-        (is_plain && volume_move::holds(state, source, name)).then_some((name, source))
+        (is_plain && moved_data::holds(state, source, name)).then_some((name, source))
     })?;
 
     let (volumes, _) = prepare::group(state, source, name, &shared_on(state, source.id));
@@ -116,39 +94,6 @@ fn set_of(subject: &Subject<'_>) -> Option<VolumeSet> {
         obstacle: prepare::immovable(state, source, &volumes),
         volumes,
     })
-}
-
-/// Whether a node responds, and knows standby copies.
-pub(crate) fn responds(state: &State, node: NodeId) -> bool {
-    state.node(node).is_some_and(|node| {
-        node.status.state == NodeState::Up && Feature::Standby.is_at(node.description.level)
-    })
-}
-
-/// Returns why the tasks on the volumes of `source` could not go on with a copy on `node`, even if that is up.
-pub(crate) fn unfit(
-    state: &State,
-    source: NodeId,
-    names: &[String],
-    node: &Node,
-) -> Option<String> {
-    let host = &node.description.hostname;
-    if node.spec.availability.drains() {
-        return Some(format!("node {host} is drained"));
-    }
-    let is_used = |name: &&String| {
-        let volume = state.volume(name);
-        volume.is_some_and(|volume| !volume.is_idle(state, node.id))
-    };
-    if let Some(name) = names.iter().find(is_used) {
-        return Some(format!("node {host} has a volume {name} that is in use"));
-    }
-    users(state, source, names)
-        .into_iter()
-        .find_map(|(user, service)| {
-            let reason = filter::unsuitable(&service.spec.task, node)?.text();
-            Some(format!("{user} cannot run on node {host}: {reason}"))
-        })
 }
 
 /// Returns the best node for another standby copy of a set.
@@ -161,7 +106,7 @@ pub(crate) fn choose_node(state: &State, set: &VolumeSet) -> Option<NodeId> {
     let fit = state.nodes().filter(|node| {
         node.id != set.source
             && responds(state, node.id)
-            && filter::takes_tasks(node)
+            && suitability::takes_tasks(node)
             && !has_namesake(node)
             && unfit(state, set.source, &set.volumes, node).is_none()
     });

@@ -15,7 +15,7 @@ use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{Liveness, SessionState, data, filter, node_loss, volume_move};
+use super::{Liveness, SessionState, data, filter, moved_data, node_loss, suitability};
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{FAILURES_KEPT, State};
 
@@ -113,7 +113,7 @@ pub(super) enum Home<'a> {
     /// To this node.
     Node(&'a Node),
     /// Nowhere yet: the node with the volume is coming up or has a disk fault, or its predecessor is still stopping there.
-    Busy(filter::Unfit),
+    Busy(suitability::Unfit),
     /// Nowhere until then: the node with the volume is down, and may still return.
     Awaited(ClusterTime),
     /// To any node.
@@ -141,21 +141,21 @@ pub(super) fn home<'a>(
         return Home::Awaited(until);
     }
     // The disk recovers, or the node is soon marked down.
-    if unfit == filter::Unfit::DiskFault {
+    if unfit == suitability::Unfit::DiskFault {
         return Home::Busy(unfit);
     }
     // A rebooted node may report its failed task before it counts as up.
     let session = seen.nodes.get(&node.id).map(|it| it.session);
-    if unfit == filter::Unfit::NotUp && session == Some(SessionState::Opening) {
+    if unfit == suitability::Unfit::NotUp && session == Some(SessionState::Opening) {
         return Home::Busy(unfit);
     }
     let stops = |it: &Arc<Task>| {
         it.node == Some(node.id) && it.desired > TaskState::Running && !it.status.state.ended()
     };
-    let passes = unfit == filter::Unfit::Former
-        || Some(unfit) == filter::occupied(state, service, spec, node);
+    let passes = unfit == suitability::Unfit::Former
+        || Some(unfit) == suitability::occupied(state, service, spec, node);
     if passes && state.tasks_in(task.service, task.slot).any(stops) {
-        return Home::Busy(filter::Unfit::Former);
+        return Home::Busy(suitability::Unfit::Former);
     }
     let other = others.iter().copied().find(|it| unfit_on(it).is_none());
     other.map_or(Home::Anywhere, Home::Node)
@@ -168,8 +168,8 @@ pub(crate) fn awaited_until(
     task: &Task,
     node: &Node,
 ) -> Option<ClusterTime> {
-    let could_run =
-        node.spec.availability == Availability::Active && filter::unsuitable(spec, node).is_none();
+    let could_run = node.spec.availability == Availability::Active
+        && suitability::unsuitable(spec, node).is_none();
     if !(could_run && state.is_down(node.id)) {
         return None;
     }
@@ -187,7 +187,7 @@ fn holders<'a>(state: &'a State, task: &Task, fits: impl Fn(&Node) -> bool) -> V
         return Vec::new();
     }
     let mut volumes = slot_volumes::of_task(state, task, None);
-    let moved = |name: &String| volume_move::all(state).iter().any(|it| it.has(name));
+    let moved = |name: &String| moved_data::all(state).iter().any(|it| it.has(name));
     volumes.retain(|it| it.writable || moved(&it.name));
     if volumes.is_empty() {
         return Vec::new();
@@ -197,15 +197,15 @@ fn holders<'a>(state: &'a State, task: &Task, fits: impl Fn(&Node) -> bool) -> V
     volumes.retain(|it| it.portable);
     let known = last.and_then(|last| {
         let stays = || state.node(last.node?).filter(|_| per_node);
-        volume_move::data_node(state, last, &volumes).or_else(stays)
+        moved_data::data_node(state, last, &volumes).or_else(stays)
     });
     // Replicas that share a name each have their own volume, so only the history tells which is the slot's.
     volumes.retain(|it| it.exclusive);
     let held = |node: &Node| {
-        let has = |it: &&SlotVolume| volume_move::holds(state, node, &it.name);
+        let has = |it: &&SlotVolume| moved_data::holds(state, node, &it.name);
         volumes.iter().filter(has).count()
     };
-    let arrival = |node: &Node| volume_move::arrival(state, node.id, &volumes);
+    let arrival = |node: &Node| moved_data::arrival(state, node.id, &volumes);
     // A node that cannot start the task at all is given up, unless the slot is known to have data there.
     let placed = state
         .tasks_in(task.service, task.slot)

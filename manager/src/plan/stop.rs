@@ -7,6 +7,7 @@ mod census;
 mod displace;
 mod place;
 mod reasons;
+pub(crate) mod victims;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,9 +19,11 @@ use skep_proto::spec::{PublishMode, RestartCondition, ServiceSpec, UpdateConfig,
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::data;
-use super::orchestrate::{Claim, claim};
-use super::{Pulls, UnresponsiveNodes, attempt, filter, restart, update, volumes};
+use super::claim::{Claim, claim};
+use super::{
+    Pulls, UnresponsiveNodes, attempt, data, filter, regression, restart_policy, slot_template,
+    suitability, volume_home, volume_obstacles,
+};
 use crate::state::{Serving, State};
 use census::Census;
 pub(super) use displace::moves_start_first;
@@ -100,7 +103,8 @@ impl<'a> Guard<'a> {
             return Ok(());
         };
         let mut there = self.state.tasks_on(node);
-        let sibling = there.find(|other| other.service == task.service && volumes::is_live(other));
+        let sibling =
+            there.find(|other| other.service == task.service && volume_home::is_live(other));
         sibling.map_or(Ok(()), |other| Err(Refusal::Unavailable(other.slot)))
     }
 
@@ -215,7 +219,8 @@ impl<'a> Guard<'a> {
             return self.check_prepared(service, task, new);
         }
         let old = service.templates.get(&task.template);
-        if let Some(reason) = old.and_then(|old| volumes::obstacle(state, service, task.slot, old))
+        if let Some(reason) =
+            old.and_then(|old| volume_obstacles::obstacle(state, service, task.slot, old))
         {
             return Err(Refusal::DataUnreachable(reason));
         }
@@ -240,7 +245,7 @@ impl<'a> Guard<'a> {
                     && (service
                         .unfinished()
                         .is_some_and(|update| update.failed.contains(&new.slot))
-                        || update::regression::of(self.state, service, new).is_none())
+                        || regression::of(self.state, service, new).is_none())
             }
             _ => false,
         };
@@ -277,7 +282,7 @@ impl<'a> Guard<'a> {
             update.canary_of(),
         ];
         // A job that runs first may need the capacity.
-        let may_block = update.holds_back() && !update::reserves_nothing(&service.spec.task);
+        let may_block = update.holds_back() && !suitability::reserves_nothing(&service.spec.task);
         if may_block || limits.into_iter().flatten().any(|it| it < replicas) {
             return false;
         }
@@ -307,7 +312,7 @@ impl<'a> Guard<'a> {
                 Ok(())
             };
         }
-        if volumes::waits_for(state, task) {
+        if volume_home::waits_for(state, task) {
             return Err(Refusal::DataOnNode(state.volumes_of(task.id).join(", ")));
         }
         let has_started = task.status.state >= TaskState::Starting;
@@ -337,7 +342,7 @@ impl<'a> Guard<'a> {
         {
             return Err(refusal);
         }
-        let template = update::template_for(state, service, task.slot);
+        let template = slot_template::template_for(state, service, task.slot);
         let spec = service.templates.get(&template);
         spec.map_or(Ok(()), |spec| {
             self.check_other_nodes(service, spec, task, BTreeMap::new())?;
@@ -367,7 +372,7 @@ impl<'a> Guard<'a> {
         if is_last && census.unreliable() > 0 {
             return Err(Refusal::LastHealthy);
         }
-        let template = update::template_for(self.state, service, task.slot);
+        let template = slot_template::template_for(self.state, service, task.slot);
         let failed = service.update.as_ref().map(|it| &it.failed);
         if template != task.template && failed.is_some_and(|it| it.contains(&task.slot)) {
             return Err(Refusal::FailedVersion);
@@ -431,7 +436,7 @@ impl<'a> Guard<'a> {
             return Err(Refusal::RunsOnce);
         }
         let needs_restart = purpose == Purpose::Kill && self.is_healthy(task);
-        if needs_restart && !restart::tries_again(self.state, service, task) {
+        if needs_restart && !restart_policy::tries_again(self.state, service, task) {
             return Err(Refusal::NoAttempts);
         }
         Ok(())
@@ -495,7 +500,7 @@ pub(crate) fn why_no_overlap(spec: &ServiceSpec) -> Option<&'static str> {
 /// Returns why the tasks of a service are never moved just to spread them, if so.
 pub(super) fn why_immovable(spec: &ServiceSpec) -> Option<&'static str> {
     let on_host = spec.ports.iter().any(|port| port.mode == PublishMode::Host)
-        || Predefined::of_task(&spec.task) == Some(Predefined::Host);
+        || spec.task.predefined_network() == Some(Predefined::Host);
     why_no_overlap(spec).or(match () {
         () if spec.options().placement.binpack => Some("its placement strategy is binpack"),
         () if on_host => Some("clients reach its tasks at the addresses of their nodes"),

@@ -7,8 +7,8 @@ use skep_proto::service::{Service, Update};
 use skep_proto::spec::Mode;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::orchestrate::{self, Claim, claim};
-use super::{attempt, restart};
+use super::claim::{self, Claim, claim};
+use super::{attempt, restart_policy};
 use crate::state::State;
 
 /// The task counts and convergence of a service.
@@ -106,7 +106,7 @@ fn global_slots(state: &State, service: &Service) -> usize {
 
 fn job(state: &State, service: &Service, summary: &mut ServiceSummary) {
     let (mut completed, mut left) = (0u32, 0u32);
-    for slot in orchestrate::all_slots(state, service) {
+    for slot in claim::all_slots(state, service) {
         if claim(state, service, slot) != Claim::Fill {
             continue;
         }
@@ -119,7 +119,9 @@ fn job(state: &State, service: &Service, summary: &mut ServiceSummary) {
             Some(task) if task.status.state == TaskState::Complete => {
                 completed = completed.saturating_add(1);
             }
-            Some(task) if interrupted.is_some() || !restart::still_counts(state, service, task) => {
+            Some(task)
+                if interrupted.is_some() || !restart_policy::still_counts(state, service, task) =>
+            {
                 summary.given_up.push(task.clone());
             }
             _ => left = left.saturating_add(1),

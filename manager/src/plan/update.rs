@@ -8,7 +8,6 @@
 mod adopt;
 mod batch;
 mod canary;
-mod canary_slots;
 mod condition;
 mod conflicts;
 pub(super) mod conversion;
@@ -38,10 +37,11 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
 
+use super::claim::{Claim, claim};
 use super::draft::Draft;
-use super::orchestrate::{Claim, claim};
 use super::routes::trial::Trial;
-use super::{attempt, restart, scale_down};
+use super::slot_template::parallelism;
+use super::{attempt, restart_policy, scale_down};
 use crate::state::{Change, State, UpdateCondition};
 
 pub(super) use adopt::adopt;
@@ -51,16 +51,14 @@ pub(crate) use create::new_service;
 pub(super) use failure::has_unnoticed_failure;
 pub(super) use fallback::{delays_drain, withdraw_unprepared};
 pub use pre_update_job::{BeforeError, job_before, run_again, stuck, waits_again, waits_for};
-pub(super) use prepare::{is_prepared_beside, reserves_nothing};
+
 pub(crate) use revise::resumed_in;
 pub use revise::{
     Author, first_revision, paused, resumed, reverted, revised, rolled_back, stop_failed_tasks,
 };
 pub use revoked::revoked;
 pub use rollback_target::{RollbackError, earlier};
-pub(super) use start_order::{
-    given_up, is_on_hold, previous_template, target_revision, template_for,
-};
+
 pub(super) use tolerance::too_many;
 
 /// The tasks of a slot that are desired to run.
@@ -169,7 +167,7 @@ fn advance(draft: &mut Draft<'_>, service: &Service) -> Reversal {
     };
     let nowhere = slots.is_empty() && has_tasks(&draft.state, service);
     if !chosen.is_empty() {
-        canary_slots::begins(&mut update);
+        resume_canary(&mut update);
     } else if !(nowhere || waits) && finished(draft, service, &slots, &update) {
         match update.canary_of() {
             Some(_) => canary::hold(&draft.state, service, &mut update),
@@ -272,7 +270,8 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update
             current.filter(|task| start_order::can_take_over(draft, service, update, task));
         let running = reached.and_then(|task| state.times(task.id).running);
         let ended = current.and_then(|task| {
-            let stays = task.status.state.ended() && !restart::tries_again(state, service, task);
+            let stays =
+                task.status.state.ended() && !restart_policy::tries_again(state, service, task);
             state.times(task.id).ended.filter(|_| stays)
         });
         let Some(at) = over.or(ended).or(running) else {
@@ -284,13 +283,6 @@ fn release(draft: &mut Draft<'_>, service: &Service, slots: &[SlotTasks], update
         } else {
             draft.wake(until);
         }
-    }
-}
-
-fn parallelism(update: &Update) -> usize {
-    match update.config.parallelism {
-        0 => usize::MAX,
-        some => usize::try_from(some).unwrap_or(usize::MAX),
     }
 }
 
@@ -403,4 +395,12 @@ fn complete(draft: &mut Draft<'_>, service: &Service, update: &mut Update) {
         1 => format!("{what}; 1 new task failed"),
         more => format!("{what}; {more} new tasks failed"),
     };
+}
+
+/// Resumes a holding canary that has something new to prove: it starts on another slot, or has another port.
+fn resume_canary(update: &mut Update) {
+    if update.state == UpdateState::Canary {
+        update.state = UpdateState::Updating;
+        "update in progress".clone_into(&mut update.message);
+    }
 }

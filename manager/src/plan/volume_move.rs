@@ -14,23 +14,12 @@ use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::draft::Draft;
+use super::moved_data::{all, awaited};
 use super::stop::{Conditions, Guard, Purpose};
-use super::{attempt, orchestrate};
+use super::{attempt, task_edits};
 use crate::state::{Change, State, slot_volumes};
 
-use placement::awaited;
-pub use placement::holders;
-pub(super) use placement::{Remedy, arrival, data_node, holds, place, unusable};
-
-/// Returns all records, oldest first.
-pub fn all(state: &State) -> &[VolumeMove] {
-    state.cluster().map_or(&[], |it| &it.volume_moves)
-}
-
-/// Returns the record of a move.
-pub fn find(state: &State, id: u64) -> Option<&VolumeMove> {
-    all(state).iter().find(|it| it.id == id)
-}
+pub(super) use placement::{Remedy, place};
 
 /// Returns the change that edits the records of moves.
 pub(crate) fn edited(state: &State, edit: impl FnOnce(&mut Vec<VolumeMove>)) -> Option<Change> {
@@ -114,7 +103,7 @@ pub(super) fn stop_users(draft: &mut Draft<'_>) {
                 .all(|it| guard.check(it, Purpose::VolumeMove).is_ok())
         {
             for task in wanted {
-                orchestrate::end(draft, task.id);
+                task_edits::end(draft, task.id);
             }
         } else if let Some(at) = guard.next_change() {
             draft.wake(at);
@@ -134,11 +123,6 @@ pub(crate) fn stop_delay(
         let service = &state.service(task.service)?.spec.name;
         Some(format!("{service}.{} {refusal}", task.slot))
     })
-}
-
-/// Whether an unplaced task waits for a move that is under way.
-pub(super) fn delays(state: &State, task: &Task) -> bool {
-    awaited(state, task).is_some_and(|(record, _)| record.phase.is_active())
 }
 
 /// Returns the unplaced tasks that wait for the data of this move.

@@ -12,11 +12,11 @@ use skep_proto::service::Service;
 use skep_proto::spec::TaskSpec;
 use skep_proto::task::{Slot, Task, TaskState};
 
-use super::filter::{self, Unfit};
-use super::restart;
 use super::stop::{Conditions, Guard};
+use super::suitability::{self, Unfit};
 use super::volume_move::{self, Remedy};
-use super::volumes::{self, Placement};
+use super::volume_wait::{self, Placement};
+use super::{filter, moved_data, restart_policy, volumes};
 use crate::state::State;
 
 /// Why a task is not running.
@@ -99,7 +99,7 @@ fn for_volume(
     state: &State,
     (service, spec): (&Service, &TaskSpec),
     task: &Task,
-    wait: volumes::Wait,
+    wait: volume_wait::Wait,
 ) -> Explanation {
     let explainer = Explainer {
         state,
@@ -206,11 +206,11 @@ type Rejected<'a> = (&'a Arc<Node>, Vec<Unfit>);
 /// Returns the node that needs the smallest changes to take a task.
 fn easiest_node<'a, 'b>(spec: &TaskSpec, found: &'a [Rejected<'b>]) -> Option<&'a Rejected<'b>> {
     // A service is usually pinned for the files of a node. If those nodes are away, their return comes before a move.
-    let is_suitable = |node: &Node| filter::unsuitable(spec, node).is_none();
+    let is_suitable = |node: &Node| suitability::unsuitable(spec, node).is_none();
     let awaits_node = !spec.constraints.is_empty()
         && !found
             .iter()
-            .any(|(node, _)| is_suitable(node) && filter::takes_tasks(node));
+            .any(|(node, _)| is_suitable(node) && suitability::takes_tasks(node));
 
     found.iter().min_by_key(|(node, unfit)| {
         let effort = unfit.iter().map(cost).fold(0u32, u32::saturating_add);
@@ -389,7 +389,7 @@ impl Explainer<'_> {
     /// Returns the hostname of a node that has a volume.
     fn owner(&self, volume: &String) -> Option<&str> {
         let mut nodes = self.state.nodes();
-        let owner = nodes.find(|node| volume_move::holds(self.state, node, volume))?;
+        let owner = nodes.find(|node| moved_data::holds(self.state, node, volume))?;
         Some(&owner.description.hostname)
     }
 
@@ -456,7 +456,9 @@ fn other_reason(
                 "another task has replaced it, or none is wanted"
             }
             _ if service.spec.mode.is_job() && status.state == TaskState::Complete => "it is done",
-            _ if restart::tries_again(state, service, task) => "it is about to be tried again",
+            _ if restart_policy::tries_again(state, service, task) => {
+                "it is about to be tried again"
+            }
             _ => "its restart policy allows no further attempt",
         };
         return format!("it is {}{because}; {next}", status.state);

@@ -8,8 +8,8 @@ use skep_proto::unit::duration_text;
 
 use super::kind;
 use super::report::{Report, Subject};
-use crate::plan::fence;
 use crate::plan::standby::{self, VolumeSet};
+use crate::plan::{fence, standby_copy};
 
 /// How long a refresh and a restart of one of its nodes may take, on top of two intervals.
 const GRACE: Duration = Duration::from_secs(120);
@@ -40,14 +40,14 @@ fn in_seconds(time: Duration) -> String {
 fn available(report: &mut Report<'_>, service: &Service) -> bool {
     let state = report.state;
     let facts = report.facts;
-    let found = standby::active(state).find_map(|copy| {
+    let found = standby_copy::active(state).find_map(|copy| {
         let name = copy
             .volumes
             .first()
-            .filter(|_| standby::has_lost_source(state, copy))?;
-        let users = standby::users(state, copy.source, &copy.volumes);
+            .filter(|_| standby_copy::has_lost_source(state, copy))?;
+        let users = standby_copy::users(state, copy.source, &copy.volumes);
         users.iter().find(|(_, user)| user.id == service.id)?;
-        let best = standby::promotable(state, name).ok()?;
+        let best = standby_copy::promotable(state, name).ok()?;
         Some((
             name,
             best,
@@ -61,7 +61,10 @@ fn available(report: &mut Report<'_>, service: &Service) -> bool {
     let source = state.host(copy.source);
     let host = state.host(copy.node);
     let gap = in_seconds(gap);
-    let promote = format!("{}; to see the copies", standby::command(state, copy, name));
+    let promote = format!(
+        "{}; to see the copies",
+        standby_copy::command(state, copy, name)
+    );
     // A removed node does not return, and the time of its loss is unknown.
     let (cause, advice) = if state.node(copy.source).is_none() {
         (
@@ -96,7 +99,7 @@ fn staleness(report: &mut Report<'_>, set: &VolumeSet, options: StandbyOptions) 
     if let Some(reason) = &set.obstacle {
         return Some(format!("volume {names} can have no standby copy: {reason}"));
     }
-    let unfit = |node| standby::unfit(state, set.source, &set.volumes, state.node(node)?);
+    let unfit = |node| standby_copy::unfit(state, set.source, &set.volumes, state.node(node)?);
     let newest = set.copies(state).max_by_key(|copy| {
         (
             unfit(copy.node).is_none(),
@@ -104,7 +107,7 @@ fn staleness(report: &mut Report<'_>, set: &VolumeSet, options: StandbyOptions) 
         )
     });
     let Some(copy) = newest else {
-        let reason = if !standby::responds(state, set.source) {
+        let reason = if !standby_copy::responds(state, set.source) {
             format!("node {} is down or outdated", state.host(set.source))
         } else if standby::choose_node(state, set).is_none() {
             "no other node is active and meets the constraints of its services".to_owned()

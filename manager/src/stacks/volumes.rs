@@ -7,7 +7,7 @@ use skep_proto::ids::NodeId;
 
 use super::{Pass, entry};
 use crate::decision::Call;
-use crate::plan::standby;
+use crate::plan::standby_copy;
 use crate::state::stacks::{Release, stack_of};
 use crate::state::volumes::declared::mounted;
 use crate::state::volumes::{Presence, Volume, is_wanted};
@@ -107,7 +107,8 @@ impl Pass<'_> {
                 return Some(given_up(release, error));
             }
             // The node lists that volume only later, so a success now could be false.
-            let stays = copy.phase == StandbyPhase::Active && standby::has_lost_source(state, copy);
+            let stays =
+                copy.phase == StandbyPhase::Active && standby_copy::has_lost_source(state, copy);
             let error = format!(
                 "the standby copy of {volumes} has no source, and becomes an outdated volume first"
             );

@@ -14,7 +14,7 @@ use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::task::Slot;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{ApplyError, Change, State};
+use super::{ApplyError, State};
 pub(crate) use proof::{Check, DrillResult, Drills, Timer, Trial};
 
 /// In place of a service's name, it stands for the cluster's own state.
@@ -26,7 +26,7 @@ pub(super) struct BackupTables {
     maintenance: Arc<Maintenance>,
     /// By the name of the service, which a record outlives until the staging copies are gone.
     records: OrdMap<String, Arc<Record>>,
-    restores: OrdMap<RequestId, Arc<Restore>>,
+    pub(super) restores: OrdMap<RequestId, Arc<Restore>>,
     check: Option<Arc<Check>>,
     /// The names of the records that have work under way.
     busy: OrdSet<String>,
@@ -339,12 +339,6 @@ pub(crate) enum Edit {
     Restore(RequestId, Option<Arc<Restore>>),
 }
 
-impl From<Edit> for Change {
-    fn from(edit: Edit) -> Self {
-        Self::Backup(BackupChange(edit))
-    }
-}
-
 fn check_version(object: String, made_from: u64, current: Option<u64>) -> Result<(), ApplyError> {
     let current = current.unwrap_or(0);
     if made_from == current {
@@ -429,25 +423,6 @@ impl State {
     pub(crate) fn backups_are_read_only(&self) -> bool {
         self.backup_settings()
             .is_some_and(|settings| settings.is_read_only)
-    }
-
-    /// Returns the change that keeps a state from a backup from changing its repository. It may be a rehearsal.
-    pub(crate) fn stop_backups(&self) -> Option<Change> {
-        let settings = Settings {
-            is_read_only: true,
-            ..self.backup_settings()?.clone()
-        };
-        Some(Edit::Settings(Some(Arc::new(settings))).into())
-    }
-
-    /// Returns the changes that end the restores which a recovered state would repeat, long after a user asked for them.
-    pub(crate) fn cancel_restores(&self) -> impl Iterator<Item = Change> {
-        let restores = self.backups.restores.iter();
-        let restores = restores.filter(|(_, restore)| restore.can_be_cancelled());
-        restores.map(|(id, restore)| {
-            let failed = restore.failed("the managers were recovered meanwhile".to_owned());
-            Edit::Restore(*id, Some(Arc::new(failed))).into()
-        })
     }
 
     /// The checks of the versions keep two leaders from starting a run twice, and from switching a service twice.

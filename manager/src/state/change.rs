@@ -4,13 +4,11 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use skep_proto::cluster::Cluster;
-use skep_proto::drill::{Drill, DrillKind};
+use skep_proto::drill::Drill;
 use skep_proto::endpoint::ContainerEndpoint;
 use skep_proto::file::{Content, File, FileId};
-use skep_proto::ids::{
-    ClusterId, DrillId, NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId,
-};
-use skep_proto::image::{Digest, Image};
+use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId};
+use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeStatus};
 use skep_proto::service::{Service, Update};
@@ -18,9 +16,14 @@ use skep_proto::task::{Task, TaskCondition, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::StoredToken;
 
+use super::backups::Edit;
+use super::outcome::Answer;
+use super::stacks::StackRecord;
+use super::webhooks::Webhook;
 use super::{
-    BackupChange, CapacityDrill, EncryptionSetting, Job, NodeCondition, RouteOperation,
-    ServicePatch, StackChange, Turn, UpdateCondition, VolumeOperation, WebhookChange,
+    BackupChange, CapacityDrill, EncryptionSetting, Job, NodeCondition, Published, RouteOperation,
+    ServicePatch, StackChange, State, Turn, UpdateCondition, VolumeOperation, WebhookChange,
+    routes,
 };
 
 /// One change to the state. A `Put…` variant carries the whole object. Its `version` field is the version it is based
@@ -302,212 +305,59 @@ impl From<Change> for Entry {
     }
 }
 
-/// The result of a request.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub enum Answer {
-    /// Success, with nothing to return.
-    #[default]
-    Done,
-    /// This cluster was created.
-    Cluster(ClusterId),
-    /// This node joined.
-    Node(NodeId),
-    /// This service was created or updated.
-    Service(ServiceId),
-    /// This network was created or updated.
-    Network(NetworkId),
-    /// This image was recorded.
-    Image(Digest),
-    /// This secret or config was created or updated.
-    File(FileId),
-    /// This drill was started or ended.
-    Drill(DrillId),
+impl From<Edit> for Change {
+    fn from(edit: Edit) -> Self {
+        Self::Backup(BackupChange(edit))
+    }
 }
 
-/// The result of applying an entry.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct Outcome {
-    /// Its log index.
-    pub index: u64,
-    /// The rejected changes. If the entry was atomic and this is not empty, nothing was changed.
-    pub dropped: Vec<Dropped>,
-    /// The original answer, if the request had already been applied; nothing was changed.
-    pub repeated: Option<Answer>,
+impl From<RouteOperation> for Change {
+    fn from(operation: RouteOperation) -> Self {
+        Self::Route(operation)
+    }
 }
 
-/// A rejected change.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Dropped {
-    /// Its position in the order in which the changes apply, from 0.
-    pub position: usize,
-    /// Why it was rejected.
-    pub reason: ApplyError,
+impl From<Published> for Change {
+    fn from(published: Published) -> Self {
+        RouteOperation::PutPublished(Arc::new(published)).into()
+    }
 }
 
-/// Why a change cannot be applied to the state.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum ApplyError {
-    /// The change is based on another version of the object.
-    #[error(
-        "{object} has changed meanwhile (expected version {made_from}, current is {current}); read it again and retry"
-    )]
-    Stale {
-        /// The object.
-        object: String,
-        /// The expected version.
-        made_from: u64,
-        /// The current version.
-        current: u64,
-    },
-    /// The object to create already exists.
-    #[error("{object} exists already")]
-    Exists {
-        /// The object.
-        object: String,
-    },
-    /// The object to change, or one that it refers to, does not exist.
-    #[error("{object} does not exist")]
-    Missing {
-        /// The object.
-        object: String,
-    },
-    /// The name is already in use.
-    #[error("the name \"{name}\" is taken by another {kind}; choose another name")]
-    NameTaken {
-        /// `service`, `network`, `secret`, `config` or `token`.
-        kind: &'static str,
-        /// The name.
-        name: String,
-    },
-    /// A published port belongs to another service.
-    #[error("port {port} is already published by service \"{service}\"; choose another port")]
-    PortTaken {
-        /// Port and protocol, such as `80/tcp`.
-        port: String,
-        /// Name of the service that holds it.
-        service: String,
-    },
-    /// The address is already in use.
-    #[error("address {address} is already in use")]
-    AddressTaken {
-        /// The address.
-        address: Ipv4Addr,
-    },
-    /// A network's subnet overlaps another's.
-    #[error("{subnet} overlaps {other} of network \"{network}\"; choose another subnet")]
-    Overlaps {
-        /// The new subnet.
-        subnet: String,
-        /// The existing subnet.
-        other: String,
-        /// Name of its network.
-        network: String,
-    },
-    /// A number that must be unique is already in use.
-    #[error("{kind} {number} is already in use")]
-    NumberTaken {
-        /// The kind of number.
-        kind: &'static str,
-        /// The number.
-        number: u64,
-    },
-    /// The cluster would have no manager left.
-    #[error("node {node} is the last manager; promote another node first: skep node promote NODE")]
-    LastManager {
-        /// The node.
-        node: NodeId,
-    },
-    /// The limit on objects of this kind is reached.
-    #[error("there are already {most} {what}, which is the limit; remove unused ones")]
-    TooMany {
-        /// The kind of object.
-        what: &'static str,
-        /// The limit.
-        most: usize,
-    },
-    /// The object is still in use.
-    #[error("{object} is in use by {user}; remove that first")]
-    InUse {
-        /// The object.
-        object: String,
-        /// The object that uses it.
-        user: String,
-    },
-    /// The slot already has a task that should run.
-    #[error("slot {slot} of the service already has an active task")]
-    SlotTaken {
-        /// The slot.
-        slot: String,
-    },
-    /// No update in progress targets this revision, or it does not replace this slot.
-    #[error("task {task} is not replaced by an update to revision {revision}")]
-    NotReplaced {
-        /// The task.
-        task: TaskId,
-        /// The revision given in the change.
-        revision: u64,
-    },
-    /// The task cannot be assigned to the node.
-    #[error("cannot assign a task to node {node}: {reason}")]
-    NodeRefuses {
-        /// The node.
-        node: NodeId,
-        /// The reason.
-        reason: &'static str,
-    },
-    /// The observed or desired state would go backwards.
-    #[error("task {task} would go back from {from} to {to}")]
-    Backwards {
-        /// The task.
-        task: TaskId,
-        /// Its current state.
-        from: TaskState,
-        /// The requested state.
-        to: TaskState,
-    },
-    /// An immutable property would change.
-    #[error("{what} of {object} cannot be changed")]
-    SetOnce {
-        /// The object.
-        object: String,
-        /// The property.
-        what: &'static str,
-    },
-    /// Another drill is active.
-    #[error(
-        "another drill is in progress: {kind} of {target}, started by {by}; wait for it to finish; see: skep drill ls"
-    )]
-    Drilled {
-        /// Its kind.
-        kind: DrillKind,
-        /// Its target.
-        target: String,
-        /// The user who started it.
-        by: String,
-    },
-    /// A value exceeds its size limit.
-    #[error("{object} has {bytes} bytes; the limit is {most}")]
-    TooLong {
-        /// The object.
-        object: String,
-        /// Its length.
-        bytes: usize,
-        /// The limit in bytes.
-        most: usize,
-    },
-    /// The task has not stopped, or has not been told to.
-    #[error("task {task} is still {state}: its resources cannot be released")]
-    NotEnded {
-        /// The task.
-        task: TaskId,
-        /// Its current state.
-        state: TaskState,
-    },
+impl WebhookChange {
+    pub(crate) fn change(name: &str, webhook: Option<Webhook>) -> Change {
+        Change::Webhook(Self {
+            name: name.to_owned(),
+            webhook: webhook.map(Arc::new),
+        })
+    }
 }
 
-impl Outcome {
-    /// Returns whether the whole entry was applied, now or earlier.
-    pub fn is_fully_applied(&self) -> bool {
-        self.dropped.is_empty()
+impl StackRecord {
+    pub(crate) fn into_change(self) -> Change {
+        Change::Stack(StackChange(self))
+    }
+}
+
+impl State {
+    /// The operation that replaces the settings.
+    pub(crate) fn put_route_settings(&self, settings: routes::Settings) -> Change {
+        RouteOperation::PutSettings(self.route_settings_version(), Arc::new(settings)).into()
+    }
+
+    /// The smallest change that has the effect of `change` on this state.
+    ///
+    /// A patch names the version of the service that it was made from, as the whole service does, so it applies to
+    /// that version or not at all.
+    pub fn compacted(&self, change: Change) -> Change {
+        match change {
+            Change::PutService(new) => {
+                let old = self.service(new.id).map(|old| &**old);
+                Change::PatchService(Arc::new(ServicePatch::between(
+                    old,
+                    Arc::unwrap_or_clone(new),
+                )))
+            }
+            change => change,
+        }
     }
 }

@@ -10,22 +10,8 @@ use skep_proto::service::Service;
 use skep_proto::task::{TaskCondition, TaskStatus};
 
 use super::listening::is_ready;
-use super::{Change, Object, State, sentences};
-
-/// What an update waits for, or has ended with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct UpdateCondition {
-    /// The target of that update.
-    pub(crate) revision: u64,
-    /// Its version has failed its error rate before, so a quiet minute must not pass it.
-    pub(crate) needs_request: bool,
-    /// It was paused because a task accepts no connection on a route's port, or never responds there.
-    pub(crate) has_closed_port: bool,
-    /// A pull is being repeated.
-    pub(crate) waits_for_image: bool,
-    /// It was completed while most requests of its routes had got no response.
-    pub(crate) has_unserved_requests: bool,
-}
+use super::sentences::{self, UpdateCondition};
+use super::{Change, Object, State};
 
 impl State {
     pub(crate) fn task_condition(&self, task: TaskId, status: &TaskStatus) -> TaskCondition {

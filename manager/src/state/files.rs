@@ -10,7 +10,7 @@ use skep_proto::assignment::AssignedFile;
 pub use skep_proto::file::uses;
 use skep_proto::file::{Content, File, FileId, FileKind};
 use skep_proto::ids::ServiceId;
-use skep_proto::option::secret_env;
+use skep_proto::secret_env;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::{Task, TaskState};

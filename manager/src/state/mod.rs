@@ -30,11 +30,13 @@ mod leases;
 pub(crate) mod legacy;
 pub(crate) mod listening;
 mod object;
+mod outcome;
 pub(crate) mod owners;
 mod patch;
 mod placement;
 mod problem;
 mod read;
+mod recovered;
 mod removals;
 pub(crate) mod routes;
 pub(crate) mod sentences;
@@ -70,8 +72,7 @@ use skep_proto::token::StoredToken;
 
 pub use affected::AffectedNodes;
 pub use backups::BackupChange;
-pub use change::{Answer, ApplyError, Change, Dropped, Entry, Outcome};
-pub use conditions::UpdateCondition;
+pub use change::{Change, Entry};
 pub use drills::CapacityDrill;
 pub(crate) use drills::DRILLS_KEPT;
 pub use encryption::EncryptionSetting;
@@ -83,19 +84,25 @@ pub(crate) use firewall::ServicePort;
 pub(crate) use index::needs_vips;
 pub use jobs::{Job, Run, RunStatus};
 pub use object::{Meta, Object};
+pub use outcome::Answer;
+pub use outcome::ApplyError;
+pub use outcome::Dropped;
+pub use outcome::Outcome;
 pub use patch::ServicePatch;
 pub(crate) use problem::{Problem, ProblemKey, Severity};
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, Published, RecordOwner, RouteOperation};
+pub use sentences::UpdateCondition;
 pub use serving::NodeCondition;
 pub(crate) use serving::{Cause, Impairment, Serving};
+pub use slot_volumes::VolumeUser;
 pub use stacks::StackChange;
 use tasks::{TaskEntry, TaskKey};
 pub use turns::Turn;
 pub(crate) use turns::{Stop, TurnPhase};
 pub use volumes::{
     CopyReport, Standby, StandbyCapture, StandbyChange, StandbyFailure, StandbyPhase,
-    VolumeOperation, VolumeUser,
+    VolumeOperation,
 };
 pub use webhooks::WebhookChange;
 

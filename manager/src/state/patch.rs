@@ -1,11 +1,8 @@
 //! Writes a service as a patch of the stored one, so that the size of a change does not depend on its history. Pure.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use skep_proto::service::{Revision, Service};
-
-use super::{Change, State};
 
 /// A service without the revisions and templates that are stored already.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -21,7 +18,7 @@ pub struct ServicePatch {
 }
 
 impl ServicePatch {
-    fn between(old: Option<&Service>, mut service: Service) -> Self {
+    pub(super) fn between(old: Option<&Service>, mut service: Service) -> Self {
         let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
         // A patch of an outdated version is rejected as stale. Keep it small, because a size error would not be
         // retried.
@@ -72,24 +69,5 @@ impl ServicePatch {
             new.spec = old.spec.clone();
         }
         new
-    }
-}
-
-impl State {
-    /// The smallest change that has the effect of `change` on this state.
-    ///
-    /// A patch names the version of the service that it was made from, as the whole service does, so it applies to
-    /// that version or not at all.
-    pub fn compacted(&self, change: Change) -> Change {
-        match change {
-            Change::PutService(new) => {
-                let old = self.service(new.id).map(|old| &**old);
-                Change::PatchService(Arc::new(ServicePatch::between(
-                    old,
-                    Arc::unwrap_or_clone(new),
-                )))
-            }
-            change => change,
-        }
     }
 }

@@ -16,7 +16,7 @@ use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
 use skep_proto::time::{ClusterTime, WallTime};
 
-use super::{ApplyError, Change, Entry, State};
+use super::{ApplyError, State};
 use crate::memo::Memo;
 use bindings::{Bindings, DnsNames, have_same_names};
 pub use dns::{Published, RecordOwner};
@@ -37,12 +37,6 @@ pub enum RouteOperation {
     PutBindings(ServiceId, Arc<Bindings>),
     /// Where visitors are directed.
     PutPublished(Arc<Published>),
-}
-
-impl From<RouteOperation> for Change {
-    fn from(operation: RouteOperation) -> Self {
-        Self::Route(operation)
-    }
 }
 
 /// The certificate of a host, and the attempts to get the next.
@@ -240,11 +234,6 @@ impl State {
         self.routes.settings_version
     }
 
-    /// The operation that replaces the settings.
-    pub(crate) fn put_route_settings(&self, settings: Settings) -> Change {
-        RouteOperation::PutSettings(self.routes.settings_version, Arc::new(settings)).into()
-    }
-
     /// The record of a host.
     pub fn certificate(&self, host: &str) -> Option<&Arc<Certificate>> {
         self.routes.certificates.get(host)
@@ -357,63 +346,6 @@ impl State {
                 user: format!("a route of service {:?}", service.spec.name),
             })
         })
-    }
-
-    pub(super) fn apply_route_operation(
-        &mut self,
-        operation: &RouteOperation,
-        entry: &Entry,
-    ) -> Result<(), ApplyError> {
-        let mut operation = operation.clone();
-        let of_host = |host: &str| self.certificate(host).map_or(0, |it| it.version);
-        let (object, version, current) = match &mut operation {
-            RouteOperation::PutSettings(version, _) => (
-                "the route configuration",
-                version,
-                self.routes.settings_version,
-            ),
-            RouteOperation::PutCertificate(host, it) => (
-                "the certificate",
-                &mut Arc::make_mut(it).version,
-                of_host(host),
-            ),
-            RouteOperation::DeleteCertificate(host, version) => {
-                ("the certificate", version, of_host(host))
-            }
-            RouteOperation::PutBindings(id, bindings) => {
-                if self.service(*id).is_none_or(|site| site.removed.is_some()) {
-                    return Err(ApplyError::Missing {
-                        object: format!("service {id}"),
-                    });
-                }
-                (
-                    "the bindings",
-                    &mut Arc::make_mut(bindings).version,
-                    self.bindings(*id).map_or(0, |old| old.version),
-                )
-            }
-            RouteOperation::PutPublished(published) => (
-                "the published addresses",
-                &mut Arc::make_mut(published).version,
-                self.routes.published.version,
-            ),
-            RouteOperation::PutKey(name, version, _) => (
-                "the key",
-                version,
-                self.route_key(name).map_or(0, |it| it.0),
-            ),
-        };
-        let made_from = std::mem::replace(version, self.meta.index);
-        if made_from != current {
-            return Err(ApplyError::Stale {
-                object: object.to_owned(),
-                made_from,
-                current,
-            });
-        }
-        self.record_route_event(&operation, entry);
-        self.load_route_record(operation);
-        Ok(())
     }
 
     pub(super) fn load_route_record(&mut self, record: RouteOperation) {

@@ -5,8 +5,6 @@
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::task::{CLOSED_PORTS, OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
 
-use super::UpdateCondition;
-
 /// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
 pub(crate) const NEEDS_REQUEST: &str =
     "its version has exceeded the error rate, so the update waits for a request that succeeds";
@@ -37,4 +35,19 @@ pub(super) fn task_condition(status: &TaskStatus) -> TaskCondition {
         ended_at_memory_limit: status.error.starts_with(OUT_OF_MEMORY),
         ..Default::default()
     }
+}
+
+/// What an update waits for, or has ended with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct UpdateCondition {
+    /// The target of that update.
+    pub(crate) revision: u64,
+    /// Its version has failed its error rate before, so a quiet minute must not pass it.
+    pub(crate) needs_request: bool,
+    /// It was paused because a task accepts no connection on a route's port, or never responds there.
+    pub(crate) has_closed_port: bool,
+    /// A pull is being repeated.
+    pub(crate) waits_for_image: bool,
+    /// It was completed while most requests of its routes had got no response.
+    pub(crate) has_unserved_requests: bool,
 }

@@ -3,12 +3,13 @@
 //! [`owned`] is the one definition. Placement, drains, updates, backups and the list of copies all follow from it.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use skep_proto::assignment::AssignedTask;
+use skep_proto::assignment::{AssignedTask, TemplateInputs};
 use skep_proto::backup::{NEW_COPY, is_bind};
-use skep_proto::expand::{self, TemplateContext, TemplateInputs};
+use skep_proto::expand::TemplateContext;
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
 use skep_proto::level::Feature;
 use skep_proto::node::Node;
@@ -19,7 +20,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::validate;
 use skep_proto::volume_move::MovePhase;
 
-use super::{State, VolumeUser};
+use super::State;
 
 /// A volume or bind mount that may have its data on the node of its task.
 #[derive(Clone, Debug)]
@@ -171,7 +172,7 @@ impl Subject<'_> {
                 anonymous: None,
                 writable: !mount.read_only,
                 portable,
-                exclusive: single || expand::may_name_slot(written),
+                exclusive: single || skep_proto::template::may_name_slot(written),
             })
         });
         volumes.collect()
@@ -417,4 +418,38 @@ pub(crate) fn last_placed(state: &State, service: ServiceId, slot: Slot) -> Opti
 /// Returns the task of a slot that last ran.
 pub(crate) fn last_run(state: &State, service: ServiceId, slot: Slot) -> Option<&Arc<Task>> {
     last_placed(state, service, slot).filter(|it| has_run(state, it))
+}
+
+/// A slot of a service, by name: it outlives the service.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct VolumeUser {
+    /// The name of the service.
+    pub service: Arc<str>,
+    /// The slot.
+    pub slot: Slot,
+}
+
+impl VolumeUser {
+    /// Creates a user.
+    pub fn new(service: &str, slot: Slot) -> Self {
+        let service = service.into();
+        Self { service, slot }
+    }
+
+    /// Whether its service keeps a task in its slot. Its node notes the start of that task beside the data.
+    pub(crate) fn runs(&self, state: &State) -> bool {
+        let replicas = state
+            .service_named(&self.service)
+            .and_then(|service| service.spec.mode.replicas());
+        matches!(self.slot, Slot::Replica(slot) if replicas >= Some(slot))
+    }
+}
+
+impl fmt::Display for VolumeUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.slot {
+            Slot::Replica(number) => write!(f, "{}.{number}", self.service),
+            Slot::Node(_) => f.write_str(&self.service),
+        }
+    }
 }

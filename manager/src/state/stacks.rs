@@ -218,12 +218,6 @@ pub(crate) enum StackRecord {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StackChange(pub(crate) StackRecord);
 
-impl StackRecord {
-    pub(crate) fn into_change(self) -> super::Change {
-        super::Change::Stack(StackChange(self))
-    }
-}
-
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct StackTables {
     releases: OrdMap<String, Vec<Arc<Release>>>,

@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use skep_proto::ids::{NodeId, RequestId, ServiceId, TaskId};
 use skep_proto::time::ClusterTime;
 
-use super::{ApplyError, Entry, Mark, State};
+use super::{Mark, State};
 
 /// How a node is taken out.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -101,7 +101,7 @@ impl Turn {
 pub(super) struct Turns {
     last: OrdMap<NodeId, Arc<Turn>>,
     /// The node whose turn is active.
-    active: Option<NodeId>,
+    pub(super) active: Option<NodeId>,
 }
 
 impl State {
@@ -134,38 +134,6 @@ impl State {
     pub(crate) fn expected_back(&self, node: NodeId) -> Option<ClusterTime> {
         let turn = self.active_turn().filter(|turn| turn.node == node)?;
         (turn.phase >= TurnPhase::Granted && turn.stop != Stop::Removal).then_some(turn.deadline)
-    }
-
-    pub(super) fn put_turn(&mut self, turn: &Turn, entry: &Entry) -> Result<(), ApplyError> {
-        let object = format!("the maintenance turn of node {}", turn.node);
-        if !self.nodes.contains_key(&turn.node) {
-            return Err(ApplyError::Missing { object });
-        }
-        let current = self.turn(turn.node).map_or(0, |old| old.version);
-        if current != turn.version {
-            return Err(ApplyError::Stale {
-                object,
-                made_from: turn.version,
-                current,
-            });
-        }
-        if turn.is_active() && self.turns.active.is_some_and(|node| node != turn.node) {
-            let object = "an active maintenance turn".to_owned();
-            return Err(ApplyError::Exists { object });
-        }
-
-        self.record_turn_event(turn, entry);
-        let was_rebooting = self.rebooting_node();
-        self.load_turn(Arc::new(Turn {
-            version: self.meta.index,
-            ..turn.clone()
-        }));
-        self.mark(Mark::Node(turn.node));
-        // Stops of tasks on any node may have waited for it.
-        if self.rebooting_node() != was_rebooting {
-            self.mark(Mark::Cluster);
-        }
-        Ok(())
     }
 
     pub(super) fn load_turn(&mut self, turn: Arc<Turn>) {

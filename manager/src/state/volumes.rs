@@ -17,7 +17,6 @@ mod tasks;
 mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -31,6 +30,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::State;
+use super::slot_volumes::VolumeUser;
 use crate::state::legacy::Release;
 use edit::VolumeEdit;
 pub use operations::{CopyReport, VolumeOperation};
@@ -38,40 +38,6 @@ pub use standby::{Standby, StandbyCapture, StandbyChange, StandbyFailure, Standb
 
 /// Bytes of a volume's name that start the name of a copy that is set aside. The rest of the 255 is for the suffix.
 const MAX_STEM: usize = 220;
-
-/// A slot of a service, by name: it outlives the service.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct VolumeUser {
-    /// The name of the service.
-    pub service: Arc<str>,
-    /// The slot.
-    pub slot: Slot,
-}
-
-impl VolumeUser {
-    /// Creates a user.
-    pub fn new(service: &str, slot: Slot) -> Self {
-        let service = service.into();
-        Self { service, slot }
-    }
-
-    /// Whether its service keeps a task in its slot. Its node notes the start of that task beside the data.
-    pub(crate) fn runs(&self, state: &State) -> bool {
-        let replicas = state
-            .service_named(&self.service)
-            .and_then(|service| service.spec.mode.replicas());
-        matches!(self.slot, Slot::Replica(slot) if replicas >= Some(slot))
-    }
-}
-
-impl fmt::Display for VolumeUser {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.slot {
-            Slot::Replica(number) => write!(f, "{}.{number}", self.service),
-            Slot::Node(_) => f.write_str(&self.service),
-        }
-    }
-}
 
 /// All that is known of one volume name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

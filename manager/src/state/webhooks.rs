@@ -8,7 +8,7 @@ use imbl::OrdMap;
 use skep_proto::file::Content;
 use skep_proto::time::WallTime;
 
-use super::{ApplyError, Change, Problem, ProblemKey, Severity, State};
+use super::{ApplyError, Problem, ProblemKey, Severity, State};
 
 /// All webhooks, by name.
 pub(crate) type Webhooks = OrdMap<String, Arc<Webhook>>;
@@ -83,31 +83,9 @@ pub struct WebhookChange {
     pub(crate) webhook: Option<Arc<Webhook>>,
 }
 
-impl WebhookChange {
-    pub(crate) fn change(name: &str, webhook: Option<Webhook>) -> Change {
-        Change::Webhook(Self {
-            name: name.to_owned(),
-            webhook: webhook.map(Arc::new),
-        })
-    }
-}
-
 impl State {
     pub(crate) fn webhooks(&self) -> &Webhooks {
         &self.webhooks
-    }
-
-    /// Returns the changes after which each webhook is told of the present problems again. A recovered state does not
-    /// know what the receivers have heard since.
-    pub(crate) fn forget_announcements(&self) -> impl Iterator<Item = Change> {
-        self.webhooks.iter().map(|(name, old)| {
-            let webhook = Webhook {
-                announced: BTreeMap::new(),
-                queue: Vec::new(),
-                ..Webhook::clone(old)
-            };
-            WebhookChange::change(name, Some(webhook))
-        })
     }
 
     /// The check of the version keeps two leaders from queuing a message twice, and from bringing a removed webhook back.

@@ -3,8 +3,9 @@
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::VolumeMove;
 
+pub use crate::plan::moved_data::all;
+pub use crate::plan::moved_data::find;
 use crate::plan::stop::Conditions;
-pub use crate::plan::volume_move::{all, find};
 use crate::state::State;
 use crate::volumes::moves;
 pub use crate::volumes::moves::{

@@ -6,9 +6,8 @@ use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
 
-use crate::plan::level;
-use crate::plan::volumes::{Policy, Subject, is_live};
-use crate::plan::{filter, volume_move};
+use crate::plan::volume_home::{Policy, Subject, is_live};
+use crate::plan::{filter, moved_data, suitability};
 use crate::state::volumes::{Presence, Volume};
 use crate::state::{State, VolumeOperation, VolumeUser};
 
@@ -34,7 +33,7 @@ pub fn choose(state: &State, choice: &Choice) -> Result<VolumeOperation, String>
     let record = state
         .volume(name)
         .ok_or_else(|| "no node has it; see: skep volume ls --cluster".to_owned())?;
-    if volume_move::all(state)
+    if moved_data::all(state)
         .iter()
         .any(|it| it.phase.is_active() && it.has(name))
     {
@@ -63,7 +62,7 @@ pub fn choose(state: &State, choice: &Choice) -> Result<VolumeOperation, String>
                 let is_own = record.users_on(node.id).next().is_some();
                 let fits =
                     |it: &Subject<'_>| filter::unfit(state, it.service, it.spec, node).is_none();
-                filter::takes_tasks(node) && (is_own || subjects.iter().all(fits))
+                suitability::takes_tasks(node) && (is_own || subjects.iter().all(fits))
             };
             let nodes = state.nodes().filter(|it| fits(it) && check(it).is_ok());
             let rank = |id: NodeId| {
@@ -212,7 +211,7 @@ fn check_node(
     if choice.empty
         && !is_path
         && copy.is_some_and(|it| {
-            it.closed || it.shared || it.is_external() || level::is_outdated(node)
+            it.closed || it.shared || it.is_external() || suitability::is_outdated(node)
         })
     {
         return Err(format!(
@@ -226,7 +225,7 @@ fn check_node(
     for subject in subjects {
         let mut tasks = state.tasks_in(subject.service.id, subject.user.slot);
         if let Some(unfit) =
-            filter::unsuitable(subject.spec, node).filter(|_| tasks.any(|it| is_live(it)))
+            suitability::unsuitable(subject.spec, node).filter(|_| tasks.any(|it| is_live(it)))
         {
             return Err(format!(
                 "{} cannot run on node {host}: {}; change its constraints, or scale it to 0 first",

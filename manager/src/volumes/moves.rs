@@ -12,16 +12,18 @@ use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
+pub(crate) use crate::plan::moved_data::all;
+pub(crate) use crate::plan::moved_data::find;
+pub(crate) use crate::plan::moved_data::holders;
+use crate::plan::moved_data::lists;
 use crate::plan::stop::Conditions;
-use crate::plan::volume_move::placement::{claims, lists};
+use crate::plan::volume_move::placement::claims;
 use crate::plan::volume_move::prepare::obstacle;
 pub use crate::plan::volume_move::prepare::{MoveRequest, next_to_drain, start};
 pub(crate) use crate::plan::volume_move::prepare::{plan_drain, prepare, replaced_by};
 pub use crate::plan::volume_move::starting;
-pub(crate) use crate::plan::volume_move::{
-    all, find, forget_old_copies, holders, host, stop_delay,
-};
 use crate::plan::volume_move::{edited, forget_left_on, live_users, waiting};
+pub(crate) use crate::plan::volume_move::{forget_old_copies, host, stop_delay};
 use crate::state::{Change, State, slot_volumes};
 pub(super) use decide::decide;
 

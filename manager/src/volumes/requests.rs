@@ -7,7 +7,7 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::volume_plugin::{self, Scope};
 
 use crate::decision::VolumeRequest;
-use crate::plan::volumes::{Home, Subject};
+use crate::plan::volume_home::{Home, Subject};
 use crate::state::State;
 use crate::state::legacy::Release;
 use crate::state::volumes::{Presence, aside_name};

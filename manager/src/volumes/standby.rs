@@ -9,7 +9,7 @@ use super::moves::{self, MoveRequest};
 use crate::decision::{Call, CallId, Decisions, Observations, Output, StandbyOutput, StandbyStep};
 use crate::plan::costs::{self, Effect, Facts, Kind};
 use crate::plan::standby::{self, VolumeSet};
-use crate::plan::{Pull, SessionState, fence};
+use crate::plan::{Pull, SessionState, fence, standby_copy};
 use crate::state::{
     Entry, Standby, StandbyChange, StandbyFailure, StandbyPhase, State, TurnPhase, VolumeOperation,
 };
@@ -44,9 +44,11 @@ pub(super) fn decide(
             perform(observed, standby, step, decisions);
         }
     }
-    for standby in standby::active(state).filter(|standby| standby::responds(state, standby.node)) {
+    for standby in
+        standby_copy::active(state).filter(|standby| standby_copy::responds(state, standby.node))
+    {
         // A promotion must not wait for a registry.
-        for (_, service) in standby::users(state, standby.source, &standby.volumes) {
+        for (_, service) in standby_copy::users(state, standby.source, &standby.volumes) {
             decisions.run(Call::Pull(Pull {
                 service: service.id,
                 template: service.template,
@@ -65,7 +67,7 @@ pub(super) fn decide(
 
 fn next_step(state: &State, standby: &Standby) -> Option<StandbyStep> {
     let nodes = [standby.source, standby.node];
-    let responds = |node| standby::responds(state, node);
+    let responds = |node| standby_copy::responds(state, node);
     match standby.phase {
         StandbyPhase::Active => {
             // A move writes to the standby node itself, and restored records may name an old source.
@@ -82,7 +84,7 @@ fn next_step(state: &State, standby: &Standby) -> Option<StandbyStep> {
                 |node| restore.is_some_and(|restore| restore.pending.contains(node));
             let is_ready = nodes.into_iter().all(responds)
                 && !(is_changing || nodes.iter().any(is_unreported))
-                && !standby::has_lost_source(state, standby);
+                && !standby_copy::has_lost_source(state, standby);
             let (_, options) = standby::owner(state, standby).filter(|_| is_ready)?;
             Some(StandbyStep::Refresh(options))
         }
@@ -164,7 +166,7 @@ fn reconcile(state: &State, observed: &Observations, decisions: &mut Decisions) 
     if entries.is_empty() {
         let mut reachable = wanted
             .iter()
-            .filter(|set| standby::responds(state, set.source));
+            .filter(|set| standby_copy::responds(state, set.source));
         entries.extend(reachable.find_map(|set| keep_one(state, observed, set, decisions)));
     }
     entries
@@ -180,7 +182,7 @@ fn is_obsolete(state: &State, standby: &Standby, wanted: &BTreeSet<VolumeSet>) -
             && set.volumes != standby.volumes
             && set.volumes.iter().any(|name| standby.has(name))
     });
-    !standby::has_lost_source(state, standby)
+    !standby_copy::has_lost_source(state, standby)
         && (has_other_volumes || standby::owner(state, standby).is_none())
 }
 
@@ -221,7 +223,7 @@ fn keep_one(
             .failure
             .as_ref()
             .is_some_and(|failure| failure.is_full)
-            && standby::unfit(state, set.source, &set.volumes, node).is_none()
+            && standby_copy::unfit(state, set.source, &set.volumes, node).is_none()
     };
     // A move in progress gives the volumes another source.
     let mut records = moves::all(state).iter();
@@ -242,7 +244,7 @@ fn keep_one(
         return Some(Entry::new(vec![operation.into()]));
     };
 
-    let is_in_sync = best.capture.is_some() && standby::responds(state, best.node);
+    let is_in_sync = best.capture.is_some() && standby_copy::responds(state, best.node);
     let mut others = set.copies(state).filter(|other| other.id != best.id);
     let surplus = others.find(|other| is_in_sync && captured(other) <= captured(best))?;
     Some(changed(surplus, StandbyChange::End))
@@ -253,7 +255,7 @@ fn switch_for_turn(state: &State, observed: &Observations) -> Option<Entry> {
     let turn = state
         .active_turn()
         .filter(|turn| turn.phase == TurnPhase::Evacuating)?;
-    standby::active(state).find(|standby| standby.source == turn.node)?;
+    standby_copy::active(state).find(|standby| standby.source == turn.node)?;
 
     let view = observed.leader_view();
     let facts = Facts {

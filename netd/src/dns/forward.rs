@@ -17,9 +17,9 @@ use tokio::time::timeout;
 
 use super::answer::{Transport, failure};
 use super::{families, search};
-use crate::container::record::Record;
 use crate::kernel::Kernel;
 use crate::names::Ns;
+use crate::record::Record;
 
 /// Timeout per resolver, as in Docker. Clients give up after 5 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);

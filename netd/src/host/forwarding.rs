@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use crate::reconcile::Config;
+use crate::config::Config;
 
 const BY_SKEP: &str = "skep";
 const BY_OTHERS: &str = "others";

@@ -1,11 +1,11 @@
 //! Removes all that netd has created on a machine, when skep is uninstalled.
 
+use crate::config::Config;
 use crate::host::forwarding::{self, EnabledBy, IpVersion};
 use crate::kernel::{Kernel, KernelError};
 use crate::names::{ADMISSION_OUT, EGRESS_BRIDGE, GATEWAY, Ns, SHARED_PORT, TABLE};
 use crate::nft::{Edit, Table};
 use crate::plan::{host, ipv6, set};
-use crate::reconcile::Config;
 use crate::step::{LinkKind, Step};
 
 /// Removes netd's namespaces, devices, routing rules and tables. No netd and no container may be running.

@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 use tokio::runtime::{Builder, Runtime};
 
 /// The number of containers whose rules change at once, and one for a dump meanwhile.
-const THREADS: usize = crate::load_balancing::CONCURRENCY + 1;
+const THREADS: usize = super::CONCURRENCY + 1;
 
 static POOL: LazyLock<io::Result<Runtime>> = LazyLock::new(|| {
     Builder::new_current_thread()

@@ -38,3 +38,13 @@ pub(super) fn open() -> io::Result<Socket> {
     bind(socket.as_raw_fd(), &address)?;
     Ok(socket)
 }
+
+/// The Internet checksum of an even number of bytes.
+pub fn checksum(bytes: &[u8]) -> [u8; 2] {
+    let words = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
+    let sum = words.fold(0u16, |sum, word| {
+        let (sum, carry) = sum.overflowing_add(word);
+        sum.wrapping_add(carry.into())
+    });
+    (!sum).to_be_bytes()
+}

@@ -81,3 +81,11 @@ pub fn without_unreachable(
     }
     (view, excluded)
 }
+
+/// What the probes have found that changes no backends.
+#[derive(Default)]
+pub(crate) struct PathFaults {
+    pub(crate) lossy: BTreeSet<NodeId>,
+    pub(crate) narrow: BTreeSet<NodeId>,
+    pub(crate) hears_nobody: bool,
+}

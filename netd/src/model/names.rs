@@ -191,3 +191,6 @@ pub(crate) fn digest(text: &str) -> u64 {
 pub fn interface(place: usize) -> String {
     format!("eth{place}")
 }
+
+/// The table of `network doctor`.
+pub(crate) const FILTER_TABLE: &str = "skep-diagnosis";

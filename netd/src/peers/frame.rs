@@ -4,6 +4,7 @@
 
 use std::net::Ipv4Addr;
 
+use crate::kernel::packet::checksum;
 use crate::names::{Mac, PROBE_TAG};
 
 /// The Ethernet, IPv4 and ICMP headers, and the tag.
@@ -84,14 +85,4 @@ impl Echo {
 /// Whether these are the first bytes of a longer frame.
 pub fn is_padded(frame: &[u8; LEN]) -> bool {
     usize::from(u16::from_be_bytes([frame[16], frame[17]])) > LEN - IP
-}
-
-/// The Internet checksum of an even number of bytes.
-pub fn checksum(bytes: &[u8]) -> [u8; 2] {
-    let words = bytes.as_chunks().0.iter().copied().map(u16::from_be_bytes);
-    let sum = words.fold(0u16, |sum, word| {
-        let (sum, carry) = sum.overflowing_add(word);
-        sum.wrapping_add(carry.into())
-    });
-    (!sum).to_be_bytes()
 }

@@ -11,10 +11,10 @@ use socket2::Socket;
 use super::frame::{self, Echo};
 use super::monitor::{Request, has_peers};
 use super::traffic::Traffic;
+use crate::current_view::CurrentView;
 use crate::kernel::Kernel;
 use crate::names::network_ns;
 use crate::plan;
-use crate::reconcile::CurrentView;
 
 /// The limit for one read of a socket, so that a flood cannot occupy the thread.
 const MAX_REPLIES: usize = 4096;

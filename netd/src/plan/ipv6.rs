@@ -10,9 +10,9 @@ use ipnet::Ipv6Net;
 
 use super::host::Gateway;
 use super::set;
-use crate::container::record::Record;
 use crate::ipv6::{self, Ipv6Neighbour, Ipv6Route, NEXT_HOP};
 use crate::names::{EGRESS_BRIDGE, EGRESS_PORT_PREFIX, GATEWAY, Mac};
+use crate::record::Record;
 use crate::rules::NodeRules;
 use crate::step::{MAIN_TABLE, NamespaceSnapshot, Step};
 

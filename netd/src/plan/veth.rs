@@ -10,10 +10,10 @@ use skep_proto::view::{NetworkView, NodeView};
 
 use super::host::gateway_of;
 use super::overlay_port;
-use crate::container::record::{EndpointRecord, Record};
 use crate::names::{
     BRIDGE, EGRESS_BRIDGE, Mac, Ns, SHARED_PARENT, SHARED_PORT, interface, network_ns, task_ns,
 };
+use crate::record::{EndpointRecord, Record};
 use crate::step::{Forwarding, NamespaceSnapshot, Neighbour, Peer, Port, Route, Step};
 
 /// One interface of a container.

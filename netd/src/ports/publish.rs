@@ -15,23 +15,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nix::sys::socket::{setsockopt, sockopt};
-use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::spec::{Protocol, PublishMode};
-use skep_proto::view::{EndpointState, PortView, View};
+use skep_proto::ids::ServiceId;
+use skep_proto::spec::Protocol;
+use skep_proto::view::{EndpointState, PortView};
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::current_view::CurrentView;
 use crate::descriptors::{self, Grant, Group};
 use crate::error::NetError;
 use crate::kernel::{Kernel, KernelError};
-use crate::load_balancing::backends::{self, Backends};
+use crate::load_balancing::backends;
 use crate::names::Ns;
 use crate::ports::relay::{Relay, relay_tcp, relay_udp};
-use crate::reconcile::{AttachedTask, CurrentView};
-use crate::rules::BalanceTargets;
-use crate::step::ConntrackFilter;
 
 /// Start of the ephemeral port range. A port in use there may be an outgoing connection rather than a listener.
 const EPHEMERAL_START: u16 = 32_768;
@@ -85,9 +83,9 @@ pub(crate) enum PortBackend {
 /// A port that should be open on this node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct WantedPort {
-    behind: PortBackend,
+    pub(crate) behind: PortBackend,
     /// The only address at which it is open.
-    address: Option<IpAddr>,
+    pub(crate) address: Option<IpAddr>,
 }
 
 /// A bound port of this node.
@@ -399,122 +397,6 @@ fn reserve(socket: &Socket, at: SocketAddr, udp: bool) -> io::Result<()> {
         socket.listen(BACKLOG)?;
     }
     socket.bind_device_by_index_v4(NO_DEVICE)
-}
-
-/// Returns all ports that should be open on this node.
-pub(crate) fn wanted(
-    view: &View,
-    tasks: &BTreeMap<TaskId, AttachedTask>,
-) -> BTreeMap<NodePort, WantedPort> {
-    let mut wanted = BTreeMap::new();
-    for attached in tasks.values() {
-        let Some(address) = address_of(attached) else {
-            continue;
-        };
-        for port in &attached.record.ports {
-            let node_port = NodePort {
-                udp: port.udp,
-                port: port.published,
-            };
-            let behind = PortBackend::Task(SocketAddr::from((address, port.target)));
-            wanted.insert(
-                node_port,
-                WantedPort {
-                    behind,
-                    address: port.address,
-                },
-            );
-        }
-    }
-    for port in view
-        .ports
-        .iter()
-        .filter(|port| port.mode == PublishMode::Ingress)
-    {
-        let behind = PortBackend::Service(port.service);
-        // A standalone container keeps a port that it had first, as it does in the rules.
-        wanted.entry(NodePort::of(port)).or_insert(WantedPort {
-            behind,
-            address: port.address,
-        });
-    }
-    wanted
-}
-
-/// Adds the host-mode ports published by this node's tasks.
-pub(crate) fn add_local(backing: &mut Backends, tasks: &BTreeMap<TaskId, AttachedTask>) {
-    for attached in tasks.values() {
-        let Some(address) = address_of(attached) else {
-            continue;
-        };
-        for port in &attached.record.ports {
-            let protocol = if port.udp {
-                Protocol::Udp
-            } else {
-                Protocol::Tcp
-            };
-            backing
-                .balanced
-                .add_port(protocol, port.published, [(address, port.target)]);
-            if let Some(only) = port.address {
-                backing
-                    .balanced
-                    .restrict_port(protocol, port.published, only);
-            }
-        }
-        if !attached.record.ports.is_empty() {
-            if attached.record.way_out.is_none() {
-                backing.balanced.add_backend_address(address);
-            }
-            Arc::make_mut(&mut backing.kept).insert(ConntrackFilter::Led {
-                to: None,
-                from: address,
-            });
-        }
-    }
-}
-
-/// Adds the ports that have backends, and to which the node's firewall applies. The managers decide that for a service.
-pub(crate) fn add_filtered(
-    balanced: &mut BalanceTargets,
-    view: &View,
-    tasks: &BTreeMap<TaskId, AttachedTask>,
-) {
-    let of_services = view.ports.iter();
-    let mut ports = BTreeMap::from_iter(of_services.map(|port| {
-        (
-            (port.protocol, port.published),
-            (port.filtered, port.address),
-        )
-    }));
-    for (task, attached) in tasks {
-        for port in &attached.record.ports {
-            let protocol = if port.udp {
-                Protocol::Udp
-            } else {
-                Protocol::Tcp
-            };
-            let key = (protocol, port.published);
-            let of_service = ports.get(&key).filter(|_| !task.is_standalone());
-            let is_filtered = of_service.map_or(port.filtered, |(is_filtered, _)| *is_filtered);
-            ports.insert(key, (is_filtered, port.address));
-        }
-    }
-
-    for ((protocol, port), (is_filtered, address)) in ports {
-        if is_filtered && balanced.has_port(protocol, port) {
-            balanced.filter_port(protocol, port, address);
-        }
-    }
-}
-
-/// Returns the address at which the node reaches a task.
-fn address_of(attached: &AttachedTask) -> Option<Ipv4Addr> {
-    let ingress = attached
-        .record
-        .ingress()
-        .map(|endpoint| endpoint.address.addr());
-    attached.record.way_out.or(ingress)
 }
 
 #[cfg(test)]

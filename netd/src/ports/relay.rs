@@ -19,12 +19,12 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::timeout;
 
+use crate::current_view::CurrentView;
 use crate::descriptors;
 use crate::kernel::Kernel;
 use crate::load_balancing::backends;
 use crate::names::{MARK, Ns};
 use crate::ports::publish::{NodePort, PortBackend};
-use crate::reconcile::CurrentView;
 
 /// Maximum concurrent UDP clients per port. TCP may allow more; see `connection_limit`.
 const CONNECTIONS: usize = 256;

@@ -9,10 +9,11 @@ use tokio::sync::watch;
 
 use super::learning::Tunnels;
 use super::{Contact, Message};
+use crate::current_view::CurrentView;
 use crate::dns::Directory;
 use crate::kernel::Kernel;
 use crate::peers::beacon::{Beacons, live_on};
-use crate::reconcile::{CurrentView, Netd};
+use crate::reconcile::Netd;
 
 /// Follows what a standby process has to know. It does not keep its [`Netd`] open.
 pub struct Feed {

@@ -19,13 +19,13 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 
 use super::learning::{self, Learners};
 use super::{Message, Supervisors};
-use crate::container::record::{self, Record};
+use crate::config::Config;
 use crate::dns::{self, Directory, Forwarder, Upstream};
 use crate::kernel::{Kernel, LinuxKernel};
 use crate::names::{network_ns, task_ns};
 use crate::peers::beacon::{self, Beacons};
 use crate::peers::frame::LEN;
-use crate::reconcile::Config;
+use crate::record::{self, Record};
 
 /// The silence of the daemon after which this process answers. Clients repeat a query only after 5 s.
 const TAKEOVER_AFTER: Duration = Duration::from_secs(1);

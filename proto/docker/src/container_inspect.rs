@@ -332,7 +332,9 @@ fn host(it: &wire::ContainerEntry, spec: Option<&TaskSpec>, ports: PortMap) -> m
         let access = if mount.read_only { ":ro" } else { "" };
         format!("{from}:{}{access}", mount.target)
     });
-    let predefined = spec.and_then(Predefined::of_task).map(Predefined::name);
+    let predefined = spec
+        .and_then(TaskSpec::predefined_network)
+        .map(Predefined::name);
     let network = it.networks.first().map(|it| it.name.as_str());
     let namespaces = spec.map(|it| it.container.namespaces.clone());
     model::HostConfig {

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Group, Schedule, ServiceOption, schedule};
-use crate::spec::{Mode, ServiceSpec};
 use crate::unit;
 
 /// The cron expression that makes a job a scheduled one.
@@ -31,7 +30,7 @@ pub(super) const TIME_ZONE: ServiceOption = ServiceOption {
     ..SCHEDULE
 };
 
-pub(super) const OVERLAP: ServiceOption = ServiceOption {
+pub(crate) const OVERLAP: ServiceOption = ServiceOption {
     label: "skep.schedule-overlap",
     flag: "schedule-overlap",
     key: "schedule_overlap",
@@ -86,7 +85,7 @@ pub struct JobOptions {
     pub expression: String,
     /// The name of its time zone; UTC if there is none.
     pub time_zone: Option<String>,
-    overlap: Overlap,
+    pub(crate) overlap: Overlap,
     /// How late a run may start.
     pub deadline: Option<Duration>,
     /// How long a run may take.
@@ -109,29 +108,9 @@ impl JobOptions {
         })
     }
 
-    /// What happens when a run is due while another is active. A global job has one task on each node, so its runs cannot overlap.
-    pub fn overlap(&self, mode: Mode) -> Overlap {
-        match self.overlap {
-            Overlap::Allow if mode.is_global() => Overlap::Forbid,
-            overlap => overlap,
-        }
-    }
-
     /// The expression with its time zone, as users see it.
     pub fn schedule_text(&self) -> String {
         let zone = self.time_zone.as_deref().unwrap_or("UTC");
         format!("{} ({zone})", self.expression)
-    }
-}
-
-impl ServiceSpec {
-    /// Returns its options as a scheduled job, if it is one.
-    pub fn scheduled_job(&self) -> Option<&JobOptions> {
-        self.options().job.as_ref().filter(|_| self.mode.is_job())
-    }
-
-    /// Whether it is a scheduled job.
-    pub fn is_scheduled(&self) -> bool {
-        self.scheduled_job().is_some()
     }
 }

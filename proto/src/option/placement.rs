@@ -50,7 +50,7 @@ pub(super) const PREEMPT: ServiceOption = ServiceOption {
     ..PRIORITY
 };
 
-pub(super) const STRATEGY: ServiceOption = ServiceOption {
+pub(crate) const STRATEGY: ServiceOption = ServiceOption {
     label: "skep.placement-strategy",
     flag: "placement-strategy",
     key: "placement_strategy",

@@ -39,7 +39,7 @@ pub(super) const DRAIN: ServiceOption = ServiceOption {
     ..ROUTE
 };
 
-pub(super) const MAX_ERROR_RATE: ServiceOption = ServiceOption {
+pub(crate) const MAX_ERROR_RATE: ServiceOption = ServiceOption {
     label: "skep.update-max-error-rate",
     flag: "update-max-error-rate",
     key: "update_max_error_rate",
@@ -50,7 +50,7 @@ pub(super) const MAX_ERROR_RATE: ServiceOption = ServiceOption {
     ..DRAIN
 };
 
-pub(super) const MIN_REQUESTS: ServiceOption = ServiceOption {
+pub(crate) const MIN_REQUESTS: ServiceOption = ServiceOption {
     label: "skep.update-min-requests",
     flag: "update-min-requests",
     key: "update_min_requests",

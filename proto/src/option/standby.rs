@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{Group, ServiceOption, VolumeLoss};
-use crate::spec::ServiceSpec;
+use super::{Group, ServiceOption};
 use crate::unit;
 
 /// Each refresh freezes the service's containers, and writes a log entry.
@@ -104,36 +103,5 @@ impl StandbyOptions {
         let limit = self.failover.map_or(Duration::MAX, |max_age| max_age / 2);
         let wanted = refresh.saturating_mul(PAUSES_PER_REFRESH);
         wanted.max(self.interval).min(limit)
-    }
-}
-
-/// Returns why one of these options would have no effect in a spec.
-pub(super) fn obstacle(spec: &ServiceSpec, option: &ServiceOption) -> Option<&'static str> {
-    let options = spec.options();
-    if option.label == STANDBY.label {
-        return if spec.mode.replicas().is_none() {
-            Some("it applies only to a replicated service")
-        } else if spec.task.container.local_volumes().next().is_none() {
-            Some("it applies only to a service that writes to a named local volume")
-        } else if options.on_volume_loss == Some(VolumeLoss::Empty) {
-            Some("with --on-volume-loss empty, a task would start without the copy; remove one")
-        } else {
-            None
-        };
-    }
-
-    let Some(standby) = options.standby else {
-        return Some("it needs a standby copy; set --standby (x-skep.standby in a stack)");
-    };
-    if !spec.task.fenced {
-        Some(
-            "the old task must be known to have stopped; set --on-partition stop (x-skep.on_partition in a stack)",
-        )
-    } else if standby.failover <= Some(standby.interval) {
-        Some(
-            "the copy gets older than that between two refreshes; choose more than the interval of --standby",
-        )
-    } else {
-        None
     }
 }

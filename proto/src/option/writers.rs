@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::{Group, ServiceOption};
-use crate::assignment::AssignedTask;
 
 /// The option whose value is a [`VolumeWriters`].
 pub const VOLUME_WRITERS: ServiceOption = ServiceOption {
@@ -29,17 +28,11 @@ pub enum VolumeWriters {
 }
 
 impl VolumeWriters {
-    pub(super) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
+    pub(crate) fn parse(labels: &BTreeMap<String, String>) -> Option<Self> {
         match labels.get(VOLUME_WRITERS.label)?.as_str() {
             "one" => Some(Self::One),
             "many" => Some(Self::Many),
             _ => None,
         }
-    }
-
-    /// Whether a task must be the only writer of its volumes. Managers send such a task with its service's label.
-    pub fn is_sole(task: &AssignedTask) -> bool {
-        let inputs = task.surroundings.as_ref();
-        inputs.is_some_and(|inputs| Self::parse(&inputs.labels) == Some(Self::One))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::TaskSpec;
-use crate::validate::Invalid;
+use crate::invalid::Invalid;
 
 /// Settings of a container's cgroup besides its limits and reservations. Zero or an empty text is the kernel's default.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

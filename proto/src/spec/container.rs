@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::{CgroupOptions, HealthCheck, Mount, MountSource, Namespaces, VolumeUse};
+use super::{CgroupOptions, HealthCheck, Mount, MountSource, Namespaces, VolumeUse, capability};
 use crate::ids::{ConfigId, SecretId};
 use crate::image::ImageRef;
-use crate::validate;
 
 /// The default of [`ContainerSpec::stop_grace`].
 pub const STOP_GRACE: Duration = Duration::from_secs(10);
@@ -99,7 +98,7 @@ impl ContainerSpec {
             .privileges
             .cap_add
             .iter()
-            .filter_map(|name| crate::validate::capability(name));
+            .filter_map(|name| capability(name));
         let manages_network =
             self.privileges.privileged || added.any(|name| ["ALL", "NET_ADMIN"].contains(&name));
         let setting = self.sysctls.get("net.ipv6.conf.all.disable_ipv6");
@@ -195,8 +194,7 @@ pub struct Privileges {
 impl Privileges {
     /// Whether the container can change the addresses, routes and firewall of its network namespace.
     pub fn may_configure_network(&self) -> bool {
-        let allows =
-            |name: &String| matches!(validate::capability(name), Some("NET_ADMIN" | "ALL"));
+        let allows = |name: &String| matches!(capability(name), Some("NET_ADMIN" | "ALL"));
         self.privileged || self.cap_add.iter().any(allows)
     }
 }

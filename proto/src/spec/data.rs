@@ -1,8 +1,8 @@
 //! Whether a service has its data to itself.
 
 use super::{ServiceSpec, TaskSpec};
-use crate::expand::may_name_slot;
 use crate::option::VolumeWriters;
+use crate::template::may_name_slot;
 
 impl ServiceSpec {
     /// Whether no other slot of the service uses a volume name or a path. Replicas that share one do so on purpose.

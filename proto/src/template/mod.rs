@@ -17,6 +17,7 @@ mod value;
 
 use std::fmt;
 
+pub(crate) use parse::MAX_DEPTH;
 use serde_json::Value;
 
 /// The key of an object's label map, if its `Labels` field is a single string. `.Label "NAME"` looks here first.
@@ -173,4 +174,26 @@ impl Template {
         })
         .map_err(|fault| fault.placed(&self.text))
     }
+}
+
+/// Whether a template may print the slot, which `.Task.Slot` and `.Task.Name` hold. It does not if each of its actions is
+/// one plain field other than those, or reads a secret, a config or a variable.
+pub fn may_name_slot(text: &str) -> bool {
+    text.split("{{").skip(1).any(|rest| {
+        let action = rest.split("}}").next().unwrap_or_default();
+        let action = action.trim_matches(|it: char| it == '-' || it.is_whitespace());
+        let plain = |it: &str| it.chars().all(|c| c.is_alphanumeric() || "._-".contains(c));
+        let calls = [
+            "secret \"",
+            "config \"",
+            "env \"",
+            "index .Service.Labels \"",
+        ];
+        let argument = calls
+            .iter()
+            .find_map(|it| action.strip_prefix(it)?.strip_suffix('"'));
+        let fields = [".Service.", ".Node.", ".Task.ID"];
+        let field = fields.iter().any(|it| action.starts_with(it));
+        !(argument.is_some_and(plain) || field && plain(action))
+    })
 }

@@ -7,7 +7,7 @@ use super::lex::{Kind, Token};
 use super::{Dialect, OffsetError};
 
 /// Maximum nesting of blocks and parentheses: far more than real templates need, and safe for the stack.
-const MAX_DEPTH: usize = crate::limits::TEMPLATE_DEPTH.max;
+pub(crate) const MAX_DEPTH: usize = 64;
 
 /// A node of the syntax tree.
 #[derive(Clone, Debug, PartialEq)]

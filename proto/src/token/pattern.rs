@@ -5,7 +5,9 @@ use std::str::FromStr;
 
 use crate::glob::matches_path;
 use crate::image::{DEFAULT_REGISTRY, familiar, split_registry};
-use crate::limits::IMAGE_PATTERN;
+
+/// As long as the name of an image.
+pub(crate) const MAX_PATTERN_BYTES: usize = 255;
 
 /// A repository, and perhaps a tag; `*` in either stands for any characters but `/`.
 ///
@@ -67,10 +69,10 @@ impl FromStr for ImagePattern {
 
     fn from_str(text: &str) -> Result<Self, PatternError> {
         let invalid = |reason| PatternError {
-            text: text.chars().take(IMAGE_PATTERN.max).collect(),
+            text: text.chars().take(MAX_PATTERN_BYTES).collect(),
             reason,
         };
-        if text.is_empty() || text.len() > IMAGE_PATTERN.max {
+        if text.is_empty() || text.len() > MAX_PATTERN_BYTES {
             return Err(invalid("it must have 1 to 255 characters"));
         }
         if text.contains('@') {

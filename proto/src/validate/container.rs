@@ -3,52 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::{Invalid, invalid};
-use crate::spec::{ContainerSpec, Device, HealthCheck, HealthTest, Hook, Privileges, Ulimit};
-
-/// Every capability of Linux, without `CAP_`, in the order of their numbers (capabilities(7)).
-pub const CAPABILITIES: [&str; 41] = [
-    "CHOWN",
-    "DAC_OVERRIDE",
-    "DAC_READ_SEARCH",
-    "FOWNER",
-    "FSETID",
-    "KILL",
-    "SETGID",
-    "SETUID",
-    "SETPCAP",
-    "LINUX_IMMUTABLE",
-    "NET_BIND_SERVICE",
-    "NET_BROADCAST",
-    "NET_ADMIN",
-    "NET_RAW",
-    "IPC_LOCK",
-    "IPC_OWNER",
-    "SYS_MODULE",
-    "SYS_RAWIO",
-    "SYS_CHROOT",
-    "SYS_PTRACE",
-    "SYS_PACCT",
-    "SYS_ADMIN",
-    "SYS_BOOT",
-    "SYS_NICE",
-    "SYS_RESOURCE",
-    "SYS_TIME",
-    "SYS_TTY_CONFIG",
-    "MKNOD",
-    "LEASE",
-    "AUDIT_WRITE",
-    "AUDIT_CONTROL",
-    "SETFCAP",
-    "MAC_OVERRIDE",
-    "MAC_ADMIN",
-    "SYSLOG",
-    "WAKE_ALARM",
-    "BLOCK_SUSPEND",
-    "AUDIT_READ",
-    "PERFMON",
-    "BPF",
-    "CHECKPOINT_RESTORE",
-];
+use crate::spec::{
+    CAPABILITIES, ContainerSpec, Device, HealthCheck, HealthTest, Hook, Privileges, Ulimit,
+    capability,
+};
 
 /// All per-process resource limits that can be set (getrlimit(2)), by their Docker names.
 pub const ULIMITS: [&str; 15] = [
@@ -83,17 +41,6 @@ const IPC_SYSCTLS: [&str; 8] = [
 
 /// The kernel's maximum length of a host name.
 const MAX_HOSTNAME: usize = 64;
-
-/// Returns the canonical name of a capability, in upper case and without `CAP_`. `ALL` is accepted too.
-pub fn capability(text: &str) -> Option<&'static str> {
-    let upper = text.to_ascii_uppercase();
-    let name = upper.trim_prefix("CAP_");
-    CAPABILITIES
-        .iter()
-        .chain(&["ALL"])
-        .find(|known| **known == name)
-        .copied()
-}
 
 /// Returns whether a sysctl belongs to a namespace that is private to every container.
 pub fn is_namespaced_sysctl(name: &str) -> bool {

@@ -2,10 +2,11 @@
 
 use std::ops::RangeInclusive;
 
-use super::container::{absolute, capability};
+use super::container::absolute;
 use super::{Invalid, invalid};
 use crate::spec::{
-    CgroupOptions, ContainerSpec, IoControl, IpcMode, PidMode, Swap, TaskSpec, UsernsMode, cpu_list,
+    CgroupOptions, ContainerSpec, IoControl, IpcMode, PidMode, Swap, TaskSpec, UsernsMode,
+    capability, cpu_list,
 };
 
 /// The block I/O weights that every I/O scheduler accepts.

@@ -144,7 +144,7 @@ pub(super) fn check_service(spec: &ServiceSpec) -> Result<(), Invalid> {
             format!("{address} is not an address of a host"),
         ));
     }
-    let Some(network) = Predefined::of_task(&spec.task) else {
+    let Some(network) = spec.task.predefined_network() else {
         return Ok(());
     };
     let name = network.name();

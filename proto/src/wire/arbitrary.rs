@@ -15,10 +15,9 @@ use rand::{RngExt, SeedableRng};
 
 use super::WireId;
 use crate::assignment::{
-    AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, Report,
+    AssignedAttachment, AssignedFile, AssignedTask, Assignment, Generation, Report, TemplateInputs,
 };
 use crate::cluster::{Cluster, ClusterSpec};
-use crate::expand::TemplateInputs;
 use crate::file::{File, FileId, FileKind, FileRevision, FileSpec, Rotation};
 use crate::ids::RaftId;
 use crate::image::{Digest, RegistryAuth};

@@ -7,9 +7,8 @@ use super::field::{digest, enumeration, id, ipv4, list, message, network_port};
 use super::{WireError, WireId};
 use crate::assignment::{
     AssignedAttachment, AssignedTask, Assignment, Generation, MountData, Report, SlotData,
-    TaskData, TaskLease,
+    TaskData, TaskLease, TemplateInputs,
 };
-use crate::expand::TemplateInputs;
 use crate::ids::{NetworkId, NodeId, TaskId};
 use crate::image::Digest;
 use crate::spec::Protocol;

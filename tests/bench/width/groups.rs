@@ -255,4 +255,46 @@ pub(super) const GROUPS: &[Group] = &[
 0 skep service update -q --constraint-rm node.role==manager db
 1 skep volume move rows --to node-2"#,
     },
+    Group {
+        name: "standby",
+        usual: 2000,
+        unit: "files in a volume",
+        steps: r#"0 tree files; start db --mount source=rows,target=/rows --constraint node.role==manager $BOX sleep 9999; skep task cp files db:/rows/
+0 skep service update -q --constraint-rm node.role==manager db
+1 skep service update -q --standby 1h db; until skep volume ls --cluster --format json | grep -q '"captured": *"2'; do sleep 0.5; done
+1 skep drill restore db --standby -- true
+1 skep volume move rows --to node-2 # to its standby copy"#,
+    },
+    Group {
+        name: "backups",
+        usual: 2000,
+        unit: "files in a volume",
+        steps: r#"0 echo sesame | skep secret create key -; skep backup config --repository $PWD/repository --password-secret key --limit-io 100g
+0 for name in db staging; do start $name --mount source=$name,target=/rows --constraint node.role==manager $BOX sleep 9999; done
+0 tree files; skep task cp files db:/rows/
+1 skep backup now db # first
+3 skep backup now db # unchanged
+3= skep backup ls
+1 skep backup check --all
+1 skep drill restore db -- true
+1 skep backup restore db
+1 skep backup restore staging --from db -- true"#,
+    },
+    Group {
+        name: "promotions",
+        usual: 5,
+        unit: "running services",
+        steps: r#"0 services $N 1 'command: [sleep, "9999"]' >app.yml; skep stack deploy -c app.yml staging
+1 skep stack deploy --images-from staging -c app.yml prod # new
+3 skep stack deploy --images-from staging -c app.yml prod # unchanged"#,
+    },
+    Group {
+        name: "port-forward",
+        usual: 20,
+        unit: "MB, or tens of connections",
+        steps: r#"0 start web --constraint node.role==worker $BOX sh -c "cd /tmp; head -c ${N}000000 /dev/zero >large; echo >small; exec httpd -f"
+0 (skep service port-forward web 8099:80) >forward.log 2>&1 </dev/null & until forwarded small; do sleep 0.2; done
+3 forwarded large
+3 forwarded "small?[1-${N}0]""#,
+    },
 ];

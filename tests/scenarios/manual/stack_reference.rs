@@ -1,8 +1,7 @@
 //! Generates the references of the `x-skep` keys and of the Compose keys, and checks that of the `skep.*` labels.
 
-use skep_proto::option::{self, secret_env};
 use skep_proto::spec::{PLATFORM_LABEL, profiles};
-use skep_proto::{engine_api, standalone, volume_plugin};
+use skep_proto::{engine_api, option, secret_env, standalone, volume_plugin};
 
 use super::{check_generated, read};
 

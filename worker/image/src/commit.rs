@@ -15,24 +15,7 @@ use super::layer_tar::LayerTar;
 use super::manifest::{LayerPart, Manifest, Part};
 use super::store::{Store, StoredImage};
 use super::unpack::Window;
-
-/// A layer in the store. It is not collected while this value or a clone exists, whether or not an image has it.
-#[derive(Clone, Debug)]
-pub struct Layer(pub(super) Arc<HeldLayer>);
-
-#[derive(Debug)]
-pub(super) struct HeldLayer {
-    pub(super) part: LayerPart,
-    /// The implied directories of the image whose top layer this is.
-    pub(super) implied: Option<Digest>,
-}
-
-impl Layer {
-    /// Returns the digest of its uncompressed stream.
-    pub fn diff_id(&self) -> Digest {
-        self.0.part.diff_id
-    }
-}
+use crate::roots::Layer;
 
 /// Writes a stream to its blob and to the child that unpacks it.
 struct Tee<'a>(&'a mut BlobWriter, &'a mut LayerWriter);

@@ -6,16 +6,8 @@ use std::collections::BTreeSet;
 use skep_proto::image::Digest;
 
 use super::error::ImageError;
-use super::gc::GcRoots;
 use super::store::{Store, StoredImage, entries};
-
-/// Why an image is damaged, and the parts that may be its own.
-#[derive(Debug)]
-pub(super) struct Damage {
-    reason: String,
-    pub(super) blobs: BTreeSet<String>,
-    pub(super) layers: BTreeSet<String>,
-}
+use crate::roots::{Damage, GcRoots};
 
 impl Store {
     /// Stops offering an image.

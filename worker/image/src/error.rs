@@ -163,7 +163,7 @@ impl ImageError {
 
     /// Returns whether the error is transient, so that a later retry may succeed.
     pub fn passes(&self) -> bool {
-        matches!(self, Self::Fetch { source, .. } if !super::registry::is_final(source))
+        matches!(self, Self::Fetch { source, .. } if !super::retry::is_final(source))
     }
 
     /// Returns whether different credentials may help.

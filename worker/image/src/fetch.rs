@@ -1,16 +1,14 @@
 //! Fetches an image from a peer or a registry. Layers download concurrently and are unpacked as they arrive.
 
-use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
-use parking_lot::Mutex;
+use skep_fs::disk_space::HumanBytes;
 use skep_proto::image::Digest;
-use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
 use super::blob::{self, MAX_DOCUMENT};
@@ -25,7 +23,6 @@ use super::retry::{self, RetryBudget};
 use super::slots::DownloadSlot;
 use super::store::{Store, StoredImage};
 use super::stream_unpack::StreamingUnpack;
-use skep_fs::disk_space::HumanBytes;
 
 /// How long to wait for a cancelled download to release its layer lock.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,24 +59,6 @@ pub trait Source: Send + Sync {
         content: ContentRef,
         offset: u64,
     ) -> BoxFuture<'_, io::Result<BlobStream>>;
-}
-
-/// One async lock per digest in use.
-#[derive(Debug, Default)]
-pub(super) struct Locks(Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
-
-impl Locks {
-    async fn take(&self, digest: Digest) -> OwnedMutexGuard<()> {
-        let lock = {
-            let mut locks = self.0.lock();
-            locks.retain(|_, lock| lock.strong_count() > 0);
-            let known = locks.get(&digest).and_then(Weak::upgrade);
-            let lock = known.unwrap_or_default();
-            locks.insert(digest, Arc::downgrade(&lock));
-            lock
-        };
-        lock.lock_owned().await
-    }
 }
 
 impl Store {

@@ -4,9 +4,9 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-#[cfg(test)]
-use super::crash::SyncScope;
 use super::error::{ImageError, IoContext};
+#[cfg(test)]
+use crate::tests::crash::SyncScope;
 
 /// Changes a directory entry. Every rename and removal goes through here, so that tests can snapshot the disk before
 /// each step.
@@ -15,7 +15,7 @@ pub(super) fn change_name<'a, T>(
     change: impl FnOnce(&'a Path) -> io::Result<T>,
 ) -> io::Result<T> {
     #[cfg(test)]
-    let _still = super::crash::before(path);
+    let _still = crate::tests::crash::before(path);
     change(path)
 }
 
@@ -23,7 +23,7 @@ pub(super) fn change_name<'a, T>(
 pub(super) fn sync_file(file: &File, path: &Path) -> Result<(), ImageError> {
     let make = || file.sync_all();
     #[cfg(test)]
-    let make = || super::crash::record_sync(path, &SyncScope::Bytes(file), make);
+    let make = || crate::tests::crash::record_sync(path, &SyncScope::Bytes(file), make);
     make().doing("sync", path)
 }
 
@@ -31,7 +31,7 @@ pub(super) fn sync_file(file: &File, path: &Path) -> Result<(), ImageError> {
 pub(super) fn sync_directory(directory: &Path) -> Result<(), ImageError> {
     let make = || skep_fs::atomic::sync_directory(directory);
     #[cfg(test)]
-    let make = || super::crash::record_sync(directory, &SyncScope::Entries, make);
+    let make = || crate::tests::crash::record_sync(directory, &SyncScope::Entries, make);
     make().doing("sync", directory)
 }
 
@@ -42,7 +42,7 @@ pub(super) fn sync_all(directory: &Path) -> Result<(), ImageError> {
         rustix::fs::syncfs(&open).map_err(io::Error::from)
     };
     #[cfg(test)]
-    let make = || super::crash::record_sync(directory, &SyncScope::Everything, make);
+    let make = || crate::tests::crash::record_sync(directory, &SyncScope::Everything, make);
     make().doing("sync", directory)
 }
 
@@ -120,5 +120,12 @@ impl Drop for Scratch {
         if let Err(error) = remove_tree(&self.0) {
             tracing::warn!(error = %error, "cannot remove a temporary directory; it remains until the next start");
         }
+    }
+}
+
+pub(super) fn remove_file(path: &Path) -> Result<(), ImageError> {
+    match change_name(path, fs::remove_file) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        other => other.doing("remove", path),
     }
 }

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use parking_lot::MutexGuard;
-use serde::{Deserialize, Serialize};
 use skep_fs::{cleanup, tree};
 use skep_proto::image::Digest;
 
@@ -21,6 +20,8 @@ use super::error::{ImageError, IoContext, malformed};
 use super::files;
 use super::manifest::LayerPart;
 use super::store::{Store, StoredImage, entries};
+use crate::files::remove_file;
+use crate::roots::{GcRoots, Lease};
 
 /// How long the data of an interrupted fetch is kept for the next attempt.
 const LEASE_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -30,46 +31,6 @@ const PARTS_PER_LOCK: usize = 256;
 
 /// The names of the blobs and of the layers in use.
 type Kept = (BTreeSet<String>, BTreeSet<String>);
-
-/// Garbage collection roots other than complete images.
-#[derive(Debug, Default)]
-pub(super) struct GcRoots {
-    /// Parts of running and recently interrupted fetches, by image.
-    leases: BTreeMap<Digest, Lease>,
-    /// Number of archives being loaded. What they write is not referenced yet.
-    loading: usize,
-    /// A collection was requested during a load.
-    wanted: bool,
-    /// The built-in image.
-    built_in: Option<Digest>,
-    /// Which task uses which image.
-    pub(super) uses: BTreeMap<String, Digest>,
-    /// Images that an operation is about to name.
-    pub(super) image_leases: super::image_lease::ImageLeases,
-    /// Layers that belong to no image yet.
-    pub(super) layers: super::layer_cache::LayerRoots,
-    /// Images that have lost a part.
-    pub(super) damaged: BTreeMap<Digest, super::damage::Damage>,
-    /// The files of names that could not be read when the store was opened.
-    pub(super) damaged_names: Vec<PathBuf>,
-}
-
-/// Parts that a fetch needs, as stored in `leases/HEX`.
-#[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Lease {
-    version: u32,
-    blobs: BTreeSet<String>,
-    layers: BTreeSet<String>,
-    /// Each running fetch holds a clone, so it can release the lease without a lock.
-    #[serde(skip)]
-    held: Arc<()>,
-}
-
-impl Lease {
-    fn is_held(&self) -> bool {
-        Arc::strong_count(&self.held) > 1
-    }
-}
 
 /// What a garbage collection removed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -454,13 +415,6 @@ fn is_old(path: &Path) -> bool {
     let written = fs::metadata(path).and_then(|about| about.modified());
     let age = written.map(|at| SystemTime::now().duration_since(at).unwrap_or_default());
     age.map_or(true, |age| age > LEASE_TTL)
-}
-
-pub(super) fn remove_file(path: &Path) -> Result<(), ImageError> {
-    match files::change_name(path, fs::remove_file) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        other => other.doing("remove", path),
-    }
 }
 
 #[cfg(test)]

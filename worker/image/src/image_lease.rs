@@ -4,24 +4,13 @@
 //! lease, and pruning skips the images of that handle until its last clone is dropped. Leases are in memory only: after a
 //! crash no operation is left to name the image.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use skep_proto::image::Digest;
 
 use super::error::ImageError;
 use super::gc::Collected;
 use super::store::Store;
-
-/// The leased images, each with the handle that holds it.
-#[derive(Debug, Default)]
-pub(super) struct ImageLeases(Vec<(Digest, Weak<()>)>);
-
-impl ImageLeases {
-    fn contains(&self, digest: &Digest) -> bool {
-        let mut all = self.0.iter();
-        all.any(|(image, holder)| image == digest && holder.strong_count() > 0)
-    }
-}
 
 impl Store {
     /// Returns a handle with a new lease. The images that it creates, loads or imports are not pruned while it or a clone
@@ -87,12 +76,12 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use super::super::samples::{Sample, Tar};
     use super::*;
+    use crate::tests::samples::{Sample, Tar};
 
     /// Counts the allocations of a prune of `count` images beside as many that stay.
     fn work_of_a_prune(count: usize) -> u64 {
-        let fixture = super::super::samples::TestStore::new();
+        let fixture = crate::tests::samples::TestStore::new();
         let store = &fixture.store;
         for number in 0..2 * count {
             let layer = Tar::new().file(&number.to_string(), b"text").done();

@@ -11,19 +11,16 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
-use skep_proto::image::Digest;
-
 use skep_fs::layers::merged_at;
+use skep_proto::image::Digest;
 
 use super::error::{ImageError, IoContext};
 use super::files::Scratch;
 use super::hasher::Hasher;
 use super::layer;
 use super::store::Store;
+use crate::layer::MARK;
 
-/// Marks an implied directory, and the root of a layer that has one. Overlayfs hides attributes with this prefix from
-/// containers.
-pub(super) const MARK: &str = "trusted.overlay.skep.implied";
 /// Maximum size of a directory's extended attribute value.
 const MAX_VALUE: usize = 64 << 10;
 

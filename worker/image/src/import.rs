@@ -170,9 +170,11 @@ mod tests {
     fn zstd_may_start_with_a_skippable_frame() {
         let root = tempfile::tempdir().unwrap();
         let store = Store::open(root.path()).unwrap();
-        let tar = crate::samples::Tar::new().file("file", b"content").done();
+        let tar = crate::tests::samples::Tar::new()
+            .file("file", b"content")
+            .done();
         let skippable = [0x5a, 0x2a, 0x4d, 0x18, 2, 0, 0, 0, 7, 7];
-        let archive = [&skippable[..], &crate::samples::zstd(&tar)].concat();
+        let archive = [&skippable[..], &crate::tests::samples::zstd(&tar)].concat();
 
         let loaded = store.import(&mut &archive[..], &ImageConfig::default());
         let image = store.image(&loaded.unwrap().digest).unwrap();

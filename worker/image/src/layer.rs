@@ -1,9 +1,8 @@
 //! Layers: directories named by the digest of their tar stream.
 
-use std::fs;
-use std::io;
 use std::os::fd::OwnedFd;
 use std::path::Path;
+use std::{fs, io};
 
 use rustix::fs::{Mode, OFlags, ResolveFlags, XattrFlags, fsetxattr};
 use skep_fs::resolve::openat2;
@@ -12,7 +11,6 @@ use skep_proto::image::Digest;
 use super::blob::expect;
 use super::error::{ImageError, IoContext};
 use super::files::{self, Scratch};
-use super::implied;
 use super::store::Store;
 use super::unpack::{Kind, Limits, Unpacked, Unpacking, Window};
 
@@ -56,8 +54,8 @@ impl LayerWriter {
         let doing = |result: rustix::io::Result<()>| result.doing("mark directories of", root);
         doing(mark(root, &unpacked.opaque, "trusted.overlay.opaque"))?;
         if !unpacked.implied.is_empty() {
-            doing(mark(root, &unpacked.implied, implied::MARK))?;
-            doing(mark(root, &[Vec::new()], implied::MARK))?;
+            doing(mark(root, &unpacked.implied, MARK))?;
+            doing(mark(root, &[Vec::new()], MARK))?;
         }
         commit_layer(store, &self.scratch, diff_id)?;
         Ok((diff_id, unpacked))
@@ -149,3 +147,7 @@ impl Store {
         writer.commit(self, &what, Some(*diff_id)).map(|_| ())
     }
 }
+
+/// Marks an implied directory, and the root of a layer that has one. Overlayfs hides attributes with this prefix from
+/// containers.
+pub(super) const MARK: &str = "trusted.overlay.skep.implied";

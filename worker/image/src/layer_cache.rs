@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Weak};
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 use skep_proto::image::Digest;
 
-use super::commit::{HeldLayer, Layer};
 use super::error::{ImageError, IoContext, malformed};
-use super::gc::{Collected, remove_file};
+use super::gc::Collected;
 use super::manifest::{LayerPart, Part};
 use super::store::{Store, entries};
+use crate::files::remove_file;
+use crate::roots::Layer;
 
 const VERSION: u32 = 1;
 
@@ -63,34 +63,6 @@ impl Record {
 
     fn is_valid(&self) -> bool {
         self.version == VERSION && self.layer.is_some() == self.part().is_some()
-    }
-}
-
-/// The garbage collection roots of this module.
-#[derive(Debug, Default)]
-pub(super) struct LayerRoots {
-    held: Vec<Weak<HeldLayer>>,
-    /// Layer and creation time by key.
-    cached: BTreeMap<Digest, (Option<LayerPart>, i64)>,
-}
-
-impl LayerRoots {
-    pub(super) fn hold(&mut self, part: LayerPart, implied: Option<Digest>) -> Layer {
-        let layer = Arc::new(HeldLayer { part, implied });
-        self.held.retain(|it| it.strong_count() > 0);
-        self.held.push(Arc::downgrade(&layer));
-        Layer(layer)
-    }
-
-    /// Adds the names of the blobs and layers to keep.
-    pub(super) fn add_to(&self, blobs: &mut BTreeSet<String>, layers: &mut BTreeSet<String>) {
-        let held: Vec<_> = self.held.iter().filter_map(Weak::upgrade).collect();
-        layers.extend(held.iter().filter_map(|it| Some(it.implied?.hex())));
-        let cached = self.cached.values().filter_map(|(part, _)| *part);
-        for part in held.iter().map(|it| it.part).chain(cached) {
-            blobs.insert(part.blob.digest.hex());
-            layers.insert(part.diff_id.hex());
-        }
     }
 }
 

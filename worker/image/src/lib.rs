@@ -64,6 +64,7 @@ mod progress;
 mod pulls;
 #[cfg(feature = "store")]
 mod recover;
+mod reference;
 #[cfg(feature = "store")]
 pub mod registry;
 #[cfg(feature = "store")]
@@ -72,6 +73,8 @@ mod replaced;
 pub mod retry;
 #[cfg(feature = "store")]
 mod rootfs;
+#[cfg(feature = "store")]
+mod roots;
 #[cfg(feature = "store")]
 mod save;
 #[cfg(feature = "store")]
@@ -91,10 +94,9 @@ mod variant;
 #[cfg(not(feature = "store"))]
 pub mod registry {
     mod credential_helper;
-    mod reference;
 
+    pub use crate::reference::{DEFAULT_REGISTRY, Reference, ReferenceError, normal};
     pub use credential_helper::CredentialHelper;
-    pub use reference::{DEFAULT_REGISTRY, Reference, ReferenceError, normal};
 }
 
 pub use platform::ImagePlatform;
@@ -102,8 +104,6 @@ pub use skep_proto::image::familiar;
 
 #[cfg(feature = "store")]
 pub use archive::Loaded;
-#[cfg(feature = "store")]
-pub use commit::Layer;
 #[cfg(feature = "store")]
 pub use config::{ImageConfig, ImageHealth, ImportNote};
 #[cfg(feature = "store")]
@@ -127,21 +127,9 @@ pub use pulls::PulledImage;
 #[cfg(feature = "store")]
 pub use rootfs::Rootfs;
 #[cfg(feature = "store")]
+pub use roots::Layer;
+#[cfg(feature = "store")]
 pub use store::{Store, StoredImage};
 
 #[cfg(test)]
-mod archive_tests;
-#[cfg(test)]
-mod commit_tests;
-#[cfg(test)]
-mod crash;
-#[cfg(test)]
-mod crash_tests;
-#[cfg(test)]
-mod fetch_tests;
-#[cfg(test)]
-mod full_disk_tests;
-#[cfg(test)]
-mod samples;
-#[cfg(test)]
-mod store_tests;
+mod tests;

@@ -18,9 +18,10 @@ use skep_proto::image::Digest;
 use super::blob::digest_of;
 use super::error::{ImageError, malformed};
 use super::files;
-use super::gc::{GcRoots, remove_file};
 use super::platform::ImagePlatform;
 use super::store::{Store, StoredImage, entries};
+use crate::files::remove_file;
+use crate::roots::GcRoots;
 
 const VERSION: u32 = 1;
 const COPIES: &str = "kept-names";

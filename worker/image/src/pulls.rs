@@ -3,7 +3,6 @@
 //! `pulled/HEX` holds the image's repository, and its modification time is the last use. An image without that file, such
 //! as a loaded one, is never a candidate. Credentials stay in memory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
@@ -13,20 +12,11 @@ use skep_proto::image::{Digest, RegistryAuth};
 
 use super::registry::Reference;
 use super::store::Store;
+use crate::store::Pulls;
 
 /// A collection ends this many percent below the threshold, so that not every pull starts one.
 const MARGIN: u8 = 5;
 const USE_AWAITED: Duration = Duration::from_secs(10 * 60);
-
-#[derive(Debug, Default)]
-pub(super) struct Pulls {
-    /// In percent of the file system.
-    threshold: Option<u8>,
-    /// Something did not fit since the last call of [`Store::needs_collection`].
-    was_full: bool,
-    /// The newest credentials, by registry and repository.
-    logins: BTreeMap<(String, String), RegistryAuth>,
-}
 
 /// An image that no container uses and that came from a registry.
 #[derive(Clone, Debug)]

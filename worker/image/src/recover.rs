@@ -10,9 +10,9 @@ use skep_proto::image::Digest;
 
 use super::blob;
 use super::error::{ImageError, malformed};
-use super::gc::remove_file;
 use super::manifest::LayerPart;
 use super::store::{RECORD_VERSION, Record, Store, entries};
+use crate::files::remove_file;
 
 impl Store {
     /// Takes up every image that a record, a marker, a name or a container refers to, and the names.

@@ -105,6 +105,14 @@ pub fn again(error: &io::Error) -> RetryHint {
     }
 }
 
+/// Returns whether retrying a blob request is pointless.
+pub(super) fn is_final(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
+    )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

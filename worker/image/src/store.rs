@@ -9,22 +9,23 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use nix::fcntl::{Flock, FlockArg};
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
-use skep_proto::image::Digest;
+use skep_fs::{cleanup, tree};
+use skep_proto::image::{Digest, RegistryAuth};
+use tokio::sync::OwnedMutexGuard;
 
 use super::config::{Document, ImageConfig};
 use super::error::{ImageError, IoContext, malformed};
-use super::fetch::Locks;
 use super::files;
-use super::gc::{GcRoots, remove_file};
 use super::manifest::{self, LayerPart, Manifest};
 use super::platform::ImagePlatform;
 use super::slots::DownloadSlots;
-use skep_fs::{cleanup, tree};
+use crate::files::remove_file;
+use crate::roots::GcRoots;
 
 /// The image store of this node. Clones share it.
 #[derive(Clone, Debug)]
@@ -45,7 +46,7 @@ pub(super) struct Inner {
     pub(super) naming: Mutex<()>,
     /// Garbage collection roots. Lock it before `images` and `names`, never while holding either.
     pub(super) keep: Mutex<GcRoots>,
-    pub(super) pulls: Mutex<super::pulls::Pulls>,
+    pub(super) pulls: Mutex<Pulls>,
     /// One fetch at a time for each digest.
     locks: Locks,
     /// Download slots for layers.
@@ -367,4 +368,32 @@ pub(super) fn entries(directory: &Path) -> Result<Vec<PathBuf>, ImageError> {
         Ok(found)
     };
     list().doing("list", directory)
+}
+
+/// One async lock per digest in use.
+#[derive(Debug, Default)]
+pub(super) struct Locks(Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>);
+
+impl Locks {
+    pub(crate) async fn take(&self, digest: Digest) -> OwnedMutexGuard<()> {
+        let lock = {
+            let mut locks = self.0.lock();
+            locks.retain(|_, lock| lock.strong_count() > 0);
+            let known = locks.get(&digest).and_then(Weak::upgrade);
+            let lock = known.unwrap_or_default();
+            locks.insert(digest, Arc::downgrade(&lock));
+            lock
+        };
+        lock.lock_owned().await
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Pulls {
+    /// In percent of the file system.
+    pub(crate) threshold: Option<u8>,
+    /// Something did not fit since the last call of [`Store::needs_collection`].
+    pub(crate) was_full: bool,
+    /// The newest credentials, by registry and repository.
+    pub(crate) logins: BTreeMap<(String, String), RegistryAuth>,
 }

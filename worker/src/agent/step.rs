@@ -11,7 +11,7 @@ mod status;
 use std::collections::BTreeSet;
 
 use skep_proto::assignment::{AssignedFile, AssignedTask};
-use skep_proto::option::secret_env;
+use skep_proto::secret_env;
 use skep_proto::spec::STOP_GRACE;
 use skep_proto::task::{TaskState, TaskStatus};
 

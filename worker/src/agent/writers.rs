@@ -10,7 +10,6 @@ use std::path::{Path, PathBuf};
 
 use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::option::VolumeWriters;
 use skep_proto::spec::{MountSource, STACK_LABEL};
 use skep_proto::task::{Slot, TaskState};
 
@@ -108,7 +107,7 @@ impl Writer {
             service_name: task.service_name.clone(),
             slot: task.slot,
             data,
-            is_sole: VolumeWriters::is_sole(&task),
+            is_sole: task.is_sole_writer(),
             is_stopping: task.desired > TaskState::Running,
             shares_with: BTreeSet::new(),
             stack: container.labels.get(STACK_LABEL).cloned(),
@@ -178,7 +177,7 @@ impl Writers {
             let task = assignment.tasks.get(&writer.id);
             writer.is_stopping = task.is_none_or(|task| task.desired > TaskState::Running);
             writer.is_only_writer = task.is_some_and(|task| is_only_writer(task));
-            writer.is_sole = task.is_some_and(|task| VolumeWriters::is_sole(task));
+            writer.is_sole = task.is_some_and(|task| task.is_sole_writer());
         }
 
         for id in std::mem::take(&mut self.unknown) {

@@ -7,7 +7,6 @@ use std::io;
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::ids::TaskId;
-use skep_proto::option::VolumeWriters;
 
 use super::{VolumeError, Volumes};
 
@@ -70,7 +69,7 @@ impl Volumes {
             assignment
                 .tasks
                 .get(&id)
-                .is_some_and(|task| VolumeWriters::is_sole(task))
+                .is_some_and(|task| task.is_sole_writer())
         };
         let conflicts = |other: TaskId| {
             container.is_standalone() && is_sole(other)

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use skep_proto::file::FileKind;
-use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption, secret_env};
+use skep_proto::option::{self, AFFINITY, AffinityRule, SEPARATOR, ServiceOption};
 use skep_proto::route::Route;
+use skep_proto::secret_env;
 use skep_proto::spec::ServiceSpec;
 
 use super::fields::Fields;

@@ -1,7 +1,7 @@
 //! Secrets that a service has as environment variables. Pure.
 
 use skep_proto::file::{Content, FileId};
-use skep_proto::option::secret_env::{self, variables};
+use skep_proto::secret_env::{self, variables};
 use skep_proto::spec::ServiceSpec;
 use tonic::Status;
 

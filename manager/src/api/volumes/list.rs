@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use skep_proto::backup::is_bind;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::time::WallTime;
-use skep_proto::wire::CopyStatus;
-use skep_proto::wire::{self, WireId};
+use skep_proto::wire::{self, CopyStatus, WireId};
 
-use crate::plan::{standby, volumes};
+use crate::plan::{standby_copy, volume_home, volumes};
 use crate::state::volumes::{Binding, Mount, Presence, Volume};
 use crate::state::{Standby, State, VolumeUser};
 
@@ -58,7 +57,9 @@ pub(in crate::api) fn copies(
             .filter(|(at, _)| node.is_none_or(|it| it == *at));
         copies.extend(asked.map(|(at, users)| copy(state, (name, record), at, &users)));
     }
-    for standby in standby::active(state).filter(|copy| node.is_none_or(|node| node == copy.node)) {
+    for standby in
+        standby_copy::active(state).filter(|copy| node.is_none_or(|node| node == copy.node))
+    {
         let names = standby.volumes.iter().filter(|name| is_asked(name));
         copies.extend(names.map(|name| standby_copy(state, standby, name)));
     }
@@ -111,14 +112,14 @@ fn copy(
         let may_have_left_it = binding.previous.is_some()
             && binding.node != node
             && copy.is_some_and(|copy| !copy.closed);
-        (is_away || may_have_left_it) && volumes::on_loss(state, user, name).is_some()
+        (is_away || may_have_left_it) && volume_home::on_loss(state, user, name).is_some()
     });
     let mut bindings = record.users_on(node);
     let fallback =
         fallback || bindings.any(|(_, binding)| may_be_newer_than_backup(state, binding));
     let users = users.iter().map(|user| wire::VolumeUser {
         name: user.to_string(),
-        on_loss: wire::VolumeLoss::from(volumes::on_loss(state, user, name)).into(),
+        on_loss: wire::VolumeLoss::from(volume_home::on_loss(state, user, name)).into(),
     });
     let promotion = state.promotion_into(node, name);
     wire::VolumeCopy {

@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 use super::{BackupCalls, node_restore, outdated};
 use crate::backups::{sources, switch};
 use crate::decision::BackupOutput;
-use crate::plan::volumes::is_live;
+use crate::plan::volume_home::is_live;
 use crate::record::backups::millis;
 use crate::state::State;
 use crate::state::backups::{DumpStage, Part, Phase, ScriptStage};

@@ -7,7 +7,7 @@ use skep_proto::task::TaskState;
 
 use super::Step;
 use crate::backups::binds;
-use crate::plan::volumes::is_live;
+use crate::plan::volume_home::is_live;
 use crate::state::{Change, State};
 
 fn running(state: &State, service: &Service) -> u32 {

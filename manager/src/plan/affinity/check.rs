@@ -84,7 +84,7 @@ pub(crate) fn check_consistent(
     }
 
     for other in state.with_affinity() {
-        let rules = super::rules_of(state, other.id);
+        let rules = crate::plan::affinity_rules::rules_of(state, other.id);
         all.entry(&other.spec.name).or_insert(rules);
     }
     followers
@@ -127,7 +127,11 @@ fn followers<'a>(state: &'a State, name: &'a str) -> BTreeSet<&'a str> {
         let follows = |rule: &AffinityRule| !rule.preferred && !rule.away && rule.service == name;
         let naming = state.with_affinity_to(name).into_iter();
         let followers = naming
-            .filter(|service| super::rules_of(state, service.id).iter().any(follows))
+            .filter(|service| {
+                crate::plan::affinity_rules::rules_of(state, service.id)
+                    .iter()
+                    .any(follows)
+            })
             .map(|service| &*service.spec.name);
         next.extend(followers.filter(|follower| found.insert(follower)));
     }

@@ -7,8 +7,7 @@ use skep_proto::task::LEASE;
 use skep_proto::unit::duration_text;
 
 use super::{Effect, Kind, Review, listed};
-use crate::plan::Voters;
-use crate::plan::{Unresponsive, fence, own_images, volume_move, volumes};
+use crate::plan::{Unresponsive, Voters, fence, moved_data, own_images, volume_home};
 use crate::state::backups::Phase;
 use crate::state::{State, Stop};
 
@@ -159,7 +158,7 @@ impl Review<'_> {
         let fenced = state.tasks().filter(|task| {
             task.node
                 .is_some_and(|node| only.is_none_or(|only| only == node))
-                && volumes::is_live(task)
+                && volume_home::is_live(task)
                 && fence::is_fenced(state, task)
         });
         let names = Vec::from_iter(fenced.map(|task| self.task_name(task)));
@@ -184,7 +183,7 @@ impl Review<'_> {
         let leased = state.tasks().filter(|task| {
             task.node
                 .is_some_and(|node| node != self.node.id && !state.is_down(node))
-                && volumes::is_live(task)
+                && volume_home::is_live(task)
                 && fence::is_leased(state, task)
         });
         let names = Vec::from_iter(leased.map(|task| self.task_name(task)));
@@ -246,7 +245,7 @@ impl Review<'_> {
                 running.push(format!("a restore of {}", restore.service));
             }
         }
-        for record in volume_move::all(state) {
+        for record in moved_data::all(state) {
             if record.phase.is_active() && [record.from, record.to].contains(&node) {
                 running.push(format!("a move of volume {}", listed(&record.volumes)));
             }

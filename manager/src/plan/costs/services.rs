@@ -11,7 +11,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use super::{Cost, Effect, Kind, Review, listed};
 use crate::plan::drain::predict_drain;
 use crate::plan::rebalance::{self, NoMove};
-use crate::plan::{silent_peers, standby, task_counts, volumes};
+use crate::plan::{silent_peers, standby_copy, task_counts, volume_home};
 use crate::state::{State, Stop};
 
 fn serves(state: &State, task: &Task) -> bool {
@@ -54,7 +54,7 @@ impl Review<'_> {
         let state = self.state;
         let replicas = state
             .tasks_on(self.node.id)
-            .filter(|task| volumes::is_live(task) && matches!(task.slot, Slot::Replica(_)));
+            .filter(|task| volume_home::is_live(task) && matches!(task.slot, Slot::Replica(_)));
         let ids = BTreeSet::from_iter(replicas.map(|task| task.service));
         for text in ids
             .into_iter()
@@ -99,7 +99,7 @@ impl Review<'_> {
                     .filter(|task| task.service == service.id);
                 let mut volumes = here.flat_map(|task| state.volumes_of(task.id));
                 let has_standby =
-                    |name: &&String| standby::active(state).any(|copy| copy.has(name));
+                    |name: &&String| standby_copy::active(state).any(|copy| copy.has(name));
                 self.costs.push(Cost {
                     volume: volumes.find(has_standby).cloned(),
                     ..Cost::new(Kind::Service, effect, text)
@@ -198,7 +198,7 @@ impl Review<'_> {
         };
         let expected = state
             .tasks_of(service.id)
-            .filter(|task| volumes::is_live(task) && is_expected(task));
+            .filter(|task| volume_home::is_live(task) && is_expected(task));
         let slots = BTreeSet::from_iter(expected.map(|task| task.slot));
         u32::try_from(slots.len()).unwrap_or(u32::MAX) > left
     }
@@ -218,7 +218,7 @@ impl Review<'_> {
         // Those that wait for their data have a cost of their own.
         let tied = state
             .tasks_on(self.node.id)
-            .filter(|task| volumes::is_live(task) && volumes::waits_for(state, task));
+            .filter(|task| volume_home::is_live(task) && volume_home::waits_for(state, task));
         let tied = BTreeSet::from_iter(tied.map(|task| self.task_name(task)));
         let mut unplaced = predict(Availability::Surge).unplaced;
         unplaced.retain(|(name, _)| !tied.contains(name));

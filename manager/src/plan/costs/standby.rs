@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
 use super::{Cost, Effect, Kind, Review, listed};
+use crate::plan::volume_move;
 use crate::plan::volume_move::prepare::{self, MoveRequest};
-use crate::plan::{standby, volume_move};
+use crate::plan::{moved_data, standby, standby_copy};
 use crate::state::{Standby, Stop};
 
 const FORCE: &str = "use --force to go on without the switch";
@@ -15,9 +16,9 @@ impl Review<'_> {
     pub(super) fn switches(&mut self) {
         let state = self.state;
         let mut seen = BTreeSet::new();
-        for copy in standby::active(state).filter(|copy| copy.source == self.node.id) {
-            let applies = standby::responds(state, copy.node)
-                && !standby::has_lost_source(state, copy)
+        for copy in standby_copy::active(state).filter(|copy| copy.source == self.node.id) {
+            let applies = standby_copy::responds(state, copy.node)
+                && !standby_copy::has_lost_source(state, copy)
                 && standby::owner(state, copy).is_some();
             if !applies || !seen.insert(&copy.volumes) {
                 continue;
@@ -50,7 +51,7 @@ impl Review<'_> {
     /// Returns the moves off the node that have started during its turn, and are in this phase.
     fn moves_of_turn(&self, phase: MovePhase) -> Vec<VolumeMove> {
         let turn = self.state.turn(self.node.id).filter(|turn| turn.is_open());
-        let moves = volume_move::all(self.state).iter().filter(|record| {
+        let moves = moved_data::all(self.state).iter().filter(|record| {
             record.phase == phase
                 && record.from == self.node.id
                 && turn.is_some_and(|turn| record.started >= turn.requested)
@@ -79,7 +80,7 @@ impl Review<'_> {
             cost(Effect::Refuse, text)
         };
 
-        let mut moves = volume_move::all(state).iter();
+        let mut moves = moved_data::all(state).iter();
         if let Some(record) = moves.find(|record| record.phase.is_active() && record.has(name)) {
             return Some(moving(record));
         }

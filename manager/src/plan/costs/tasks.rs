@@ -2,15 +2,16 @@
 
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{Cost, Effect, Kind, Review};
-use crate::plan::data::{self, Data};
+use crate::plan::data::{self, Data, is_disposable};
 use crate::plan::stop::{Guard, Purpose, Refusal};
-use crate::plan::{attempt, volumes};
-use crate::state::Stop;
+use crate::plan::{attempt, volume_home};
 use crate::state::volumes::VolumeCopy;
+use crate::state::{State, Stop};
 
 impl Review<'_> {
     pub(super) fn tasks(&mut self) {
@@ -18,7 +19,7 @@ impl Review<'_> {
         let mut guard = Guard::new(state, self.facts.conditions);
         for task in state
             .tasks_on(self.node.id)
-            .filter(|task| volumes::is_live(task))
+            .filter(|task| volume_home::is_live(task))
         {
             let Some(service) = state
                 .service(task.service)
@@ -50,7 +51,7 @@ impl Review<'_> {
             if let Some(refusal) = &refusal {
                 self.failing_service(&name, refusal);
             }
-            if !volumes::is_surplus(service, task.slot) {
+            if !volume_home::is_surplus(service, task.slot) {
                 for data in data::of(state, task, self.with_image_volumes.contains(&task.service)) {
                     self.data(task, data);
                 }
@@ -99,7 +100,7 @@ impl Review<'_> {
         if let Data::Volume(name) = data
             && let Some(volume) = self.state.volume(name)
             && let Some(written_on) = volume.written_elsewhere(self.node.id)
-            && !data::is_needed(self.state, task, data)
+            && !is_needed(self.state, task, data)
         {
             return self.readers_copy(&self.task_name(task), name, written_on);
         }
@@ -111,7 +112,7 @@ impl Review<'_> {
             "that is out of reach until the node is back"
         } else if matches!(task.slot, Slot::Node(_)) {
             "that stays behind"
-        } else if data::is_needed(self.state, task, data) {
+        } else if is_needed(self.state, task, data) {
             return self.add_data(data, Effect::Refuse, text, self.how_to_keep(data));
         } else {
             "it starts on another node without that data"
@@ -147,10 +148,12 @@ impl Review<'_> {
                 continue;
             };
             for (user, _) in volume.users_on(node) {
-                let has_task = volume
-                    .mounts_of(user)
-                    .any(|(task, _)| state.task(task).is_some_and(|task| volumes::is_live(task)));
-                let Some(on_loss) = volumes::on_loss(state, user, name).filter(|_| !has_task)
+                let has_task = volume.mounts_of(user).any(|(task, _)| {
+                    state
+                        .task(task)
+                        .is_some_and(|task| volume_home::is_live(task))
+                });
+                let Some(on_loss) = volume_home::on_loss(state, user, name).filter(|_| !has_task)
                 else {
                     continue;
                 };
@@ -177,5 +180,14 @@ impl Review<'_> {
                 }
             }
         }
+    }
+}
+
+/// Whether a task's service has not agreed to go on without this data.
+pub(super) fn is_needed(state: &State, task: &Task, data: Data<'_>) -> bool {
+    match data {
+        Data::Directory(_) if !state.has(Feature::SlotData) => !is_disposable(state, task),
+        Data::Volume(_) | Data::Directory(_) => volume_home::waits_for(state, task),
+        Data::Anonymous => false,
     }
 }

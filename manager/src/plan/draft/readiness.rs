@@ -7,8 +7,8 @@ use skep_proto::time::ClusterTime;
 
 use super::Draft;
 use crate::plan::heard::POLL_INTERVAL;
+use crate::plan::regression;
 use crate::plan::routes::trial::Trial;
-use crate::plan::update::regression;
 use crate::state::Serving;
 use crate::state::listening::PortState;
 

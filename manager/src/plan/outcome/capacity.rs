@@ -9,9 +9,10 @@ use skep_proto::service::{Service, UpdateState};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
-use crate::plan::filter::{self, Unfit};
-use crate::plan::orchestrate::{Claim, claim};
-use crate::plan::volumes::{self, Placement};
+use crate::plan::claim::{Claim, claim};
+use crate::plan::suitability::Unfit;
+use crate::plan::volume_wait::Placement;
+use crate::plan::{filter, volume_home, volumes};
 use crate::state::{Change, Entry, State};
 
 /// Whether a node takes `task` now, or will once the tasks that are stopping have ended.
@@ -39,14 +40,14 @@ pub(super) fn frees_up(state: &State, service: &Service, task: &Task) -> bool {
         (_, Slot::Replica(_)) => state.nodes().collect(),
     };
     let has_data = matches!(placement, Some(Placement::Wait(_)))
-        && volumes::has_record(state, service, task.slot);
+        && volume_home::has_record(state, service, task.slot);
     let unfit = |state: &State, node: &Node| {
         let filters = if has_data {
             filter::unfit_with_data
         } else {
             filter::unfit
         };
-        filters(state, service, spec, node).or_else(|| volumes::unfit(state, task, node))
+        filters(state, service, spec, node).or_else(|| volume_home::unfit(state, task, node))
     };
     let mut full = Vec::new();
     for node in nodes {

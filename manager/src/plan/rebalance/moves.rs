@@ -12,9 +12,9 @@ use skep_proto::service::{Service, TaskMove};
 use skep_proto::task::TaskState;
 
 use super::{available, separated};
-use crate::plan::affinity::Rules;
-use crate::plan::filter::{self, Unfit};
-use crate::plan::stop;
+use crate::plan::affinity_rules::Rules;
+use crate::plan::suitability::{self, Unfit};
+use crate::plan::{filter, stop};
 use crate::state::{Serving, State};
 
 /// Maximum number of moves of one service in one rebalance. They are stored with the service.
@@ -60,7 +60,9 @@ pub fn blocked(state: &State, services: &[&Service], reach: RebalanceScope) -> V
         return Vec::new();
     }
     let nodes = state.nodes().map(AsRef::as_ref);
-    let nodes = nodes.filter(|node| filter::takes_tasks(node)).collect();
+    let nodes = nodes
+        .filter(|node| suitability::takes_tasks(node))
+        .collect();
     let moves = moves_between(state, services, reach, nodes);
     moves.into_keys().collect()
 }
@@ -90,7 +92,7 @@ pub(crate) fn move_off(state: &State, service: &Service, from: &Node) -> Result<
         load.target(&spread, &grouped(&nodes, keys), inner)
     };
     let active = state.nodes().map(AsRef::as_ref);
-    let active = active.filter(|node| filter::takes_tasks(node));
+    let active = active.filter(|node| suitability::takes_tasks(node));
     // The spec of an unfinished update may be one that fits nowhere, while the task's own does.
     if service.unfinished().is_none() && best_of(active.collect()).is_none() {
         let may_return = |node: &Node| {

@@ -7,8 +7,8 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::Guard;
-use crate::plan::orchestrate::{Claim, all_slots, claim};
-use crate::plan::{attempt, restart, volume_move};
+use crate::plan::claim::{Claim, all_slots, claim};
+use crate::plan::{attempt, moved_data, restart_policy};
 
 /// Numbers of slots. One is in none of them if it has done its work, is never filled again, or fits on no node: waiting
 /// for it would not help.
@@ -103,10 +103,10 @@ impl Census {
             let stops = |it: &Arc<Task>| {
                 !it.status.state.ended() && it.node.is_some_and(|id| !state.is_down(id))
             };
-            if tasks().any(stops) || volume_move::delays(state, task) {
+            if tasks().any(stops) || moved_data::delays(state, task) {
                 add(&mut self.waiting);
             }
-        } else if !restart::still_counts(state, service, task) {
+        } else if !restart_policy::still_counts(state, service, task) {
             // A rollback may still fill the slot.
             if let Some(update) = update {
                 add(&mut self.failing);

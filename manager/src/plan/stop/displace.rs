@@ -9,8 +9,8 @@ use skep_proto::task::{Task, TaskState};
 
 use super::{Guard, Refusal, max_unavailable, settings};
 use crate::plan::attempt;
+use crate::plan::claim::{Claim, claim};
 use crate::plan::data::{has_anonymous_data, has_local_data};
-use crate::plan::orchestrate::{Claim, claim};
 
 impl Guard<'_> {
     /// Refuses unless a task loses nothing by starting again on another node, and nothing else is replacing it.

@@ -10,10 +10,9 @@ use skep_proto::spec::{TaskSpec, UpdateOrder};
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::WallTime;
 
-use super::{Guard, Refusal, settings};
-use crate::plan::data;
-use crate::plan::filter::{self, Unfit};
-use crate::plan::{PullProgress, preempt, volumes};
+use super::{Guard, Refusal, settings, victims};
+use crate::plan::suitability::{self, Unfit};
+use crate::plan::{PullProgress, data, filter, volume_home};
 use crate::state::{Change, Entry, State};
 
 impl Guard<'_> {
@@ -40,12 +39,12 @@ impl Guard<'_> {
             return Ok(());
         };
         let is_global = matches!(old.slot, Slot::Node(_));
-        if is_global && !filter::takes_tasks(node) {
+        if is_global && !suitability::takes_tasks(node) {
             return Err(Refusal::NodeFault);
         }
         let turned_away = BTreeMap::from([(reason, 1)]);
-        let elsewhere = if is_global || volumes::waits_for(state, old) {
-            Err(Refusal::NoPlace(filter::explain(&turned_away)))
+        let elsewhere = if is_global || volume_home::waits_for(state, old) {
+            Err(Refusal::NoPlace(suitability::explain(&turned_away)))
         } else {
             self.check_other_nodes(service, &service.spec.task, old, turned_away)
         };
@@ -59,7 +58,7 @@ impl Guard<'_> {
     /// Whether the new task of an update would fit on `node` in the state `later`, by displacing others if need be.
     fn can_displace(&self, later: &State, service: &Service, node: &Node) -> bool {
         self.starts_tasks(node.id)
-            && preempt::has_place(
+            && victims::has_place(
                 Guard::new(self.state, self.conditions),
                 later,
                 service,
@@ -70,7 +69,7 @@ impl Guard<'_> {
     /// Whether the new task of an update can displace others while `old` goes on running.
     fn can_displace_beside(&self, service: &Service, old: &Task) -> bool {
         let state = self.state;
-        if !preempt::preempts(state, service.id) {
+        if !victims::preempts(state, service.id) {
             return false;
         }
         let is_bound = matches!(old.slot, Slot::Node(_)) || data::writes(state, old);
@@ -125,7 +124,7 @@ impl Guard<'_> {
                 None => return Ok(()),
             }
         }
-        Err(Refusal::NoPlace(filter::explain(&turned_away)))
+        Err(Refusal::NoPlace(suitability::explain(&turned_away)))
     }
 
     /// Refuses until another node that takes the task has pulled its image, unless nodes can fetch that from each other.
@@ -159,7 +158,7 @@ pub(super) fn is_unresolved(spec: &TaskSpec) -> bool {
 
 /// Why the node of a slot's current task would refuse a task with the service's newest spec.
 fn unfit(state: &State, service: &Service, slot: Slot, node: &Node) -> Option<Unfit> {
-    if volumes::has_record(state, service, slot) {
+    if volume_home::has_record(state, service, slot) {
         return filter::unfit_with_data(state, service, &service.spec.task, node);
     }
     filter::unfit(state, service, &service.spec.task, node)

@@ -6,7 +6,7 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use crate::plan::draft::Draft;
-use crate::plan::{attempt, filter};
+use crate::plan::{attempt, suitability};
 use crate::state::{Change, State};
 
 /// Gives `task` the task spec in force if that needs no new container; says whether it did.
@@ -38,7 +38,7 @@ fn fits(state: &State, service: &Service, task: &Task) -> bool {
         .filter(|it| it.number >= task.template);
     works
         && old.differs_only_in_constraints(&service.spec.task)
-        && filter::unsuitable(&service.spec.task, node).is_none()
+        && suitability::unsuitable(&service.spec.task, node).is_none()
         && since
             .find(|it| it.spec.task == **old)
             .is_some_and(|it| it.spec.same_ports(&service.spec))

@@ -8,9 +8,10 @@ use skep_proto::spec::UpdateOrder;
 use skep_proto::task::TaskState;
 use skep_proto::time::ClusterTime;
 
-use super::prepare::Chosen;
-use super::{SlotTasks, fallback, parallelism, prepare, previous_template};
+use super::prepare::{self, Chosen};
+use super::{SlotTasks, fallback};
 use crate::plan::draft::Draft;
+use crate::plan::slot_template::{parallelism, previous_template};
 use crate::plan::stop::{Purpose, Refusal};
 use crate::plan::{PullProgress, silent_peers};
 use crate::state::State;

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::task::Slot;
 
-use super::canary_slots::new_slots;
 use super::revise::{self, Author};
 use super::start_order::keep_before;
+use crate::plan::slot_template::new_slots;
 use crate::plan::summary::service_summary;
 use crate::state::State;
 

@@ -7,13 +7,8 @@ use skep_proto::spec::ServiceSpec;
 use skep_proto::task::{Task, TaskState};
 
 use super::inherit::same_image;
-use crate::plan::data;
+use crate::plan::data::{self, writes_data};
 use crate::state::State;
-
-/// Whether a task writes to data that the next task of its slot gets.
-pub(in crate::plan) fn writes_data(state: &State, task: &Task) -> bool {
-    data::writes(state, task)
-}
 
 /// Returns why a service must not return to `target` by itself, if so.
 pub(crate) fn rollback_risk(

@@ -11,10 +11,10 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
 use super::prepare;
+use crate::plan::claim::{Claim, claim};
 use crate::plan::draft::Draft;
-use crate::plan::orchestrate::{Claim, claim};
-use crate::plan::stop::{Guard, Refusal};
-use crate::plan::{attempt, filter, restart, stop};
+use crate::plan::stop::{self, Guard, Refusal};
+use crate::plan::{attempt, filter, restart_policy};
 use crate::state::{Change, State};
 
 /// A drain waits this long for a new task to be prepared. Then it moves the version that runs.
@@ -147,7 +147,7 @@ fn is_worth_restarting(draft: &Draft<'_>, service: &Service, update: &Update, ol
         && !update.state.rolls_back()
         && prepare::a_failure_stops(update)
         && !attempt::runs_once(state, old)
-        && restart::still_counts(state, service, old)
+        && restart_policy::still_counts(state, service, old)
 }
 
 /// Whether `old` does not run, but is expected to work again soon.

@@ -5,14 +5,14 @@
 
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::FailureAction;
-use skep_proto::task::{Slot, Task, TaskState};
+use skep_proto::task::{Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{SlotTasks, inherit, parallelism};
+use super::{SlotTasks, inherit};
 use crate::plan::draft::Draft;
 use crate::plan::routes::trial::Trial;
-use crate::plan::{attempt, restart};
-use crate::state::State;
+use crate::plan::slot_template::parallelism;
+use crate::plan::{attempt, restart_policy};
 
 /// Returns how many more working tasks may be replaced before the new spec is proven; unlimited once it is.
 pub(super) fn remaining_slots(
@@ -54,7 +54,7 @@ pub(super) fn remaining_slots(
                 draft.wake(at);
                 on_trial.push(task.created);
             }
-            None if has_no_node || !restart::still_counts(&draft.state, service, task) => {}
+            None if has_no_node || !restart_policy::still_counts(&draft.state, service, task) => {}
             None => on_trial.push(task.created),
         }
     }
@@ -67,28 +67,6 @@ pub(super) fn remaining_slots(
     }
     size.saturating_sub(survived.len())
         .saturating_sub(on_trial.len())
-}
-
-/// Whether a new slot was added by a later command than the version, which has yet to get beyond its first batch.
-pub(super) fn excludes(state: &State, service: &Service, slot: Slot) -> bool {
-    let Some(update) = service.unfinished() else {
-        return false;
-    };
-    let replicas = service
-        .kept(update.to)
-        .and_then(|revision| revision.spec.mode.replicas());
-    let is_added = replicas.is_some_and(|replicas| slot > Slot::Replica(replicas));
-    if !(is_added || state.update_condition(service).needs_request)
-        || update.config.failure_action == FailureAction::Continue
-        || update.config.parallelism == 0
-    {
-        return false;
-    }
-
-    let mut updated = state
-        .tasks_of(service.id)
-        .filter(|task| task.template == service.template && task.desired <= TaskState::Running);
-    updated.nth(parallelism(update)).is_none()
 }
 
 /// Whether a rollback has kept a rotation, so that its tasks have a content that the version has never run with.

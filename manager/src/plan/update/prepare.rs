@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use skep_proto::image::{BUILT_IN, Digest};
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::resources::Resources;
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{
     ContainerSpec, FailureAction, PublishMode, PullPolicy, TaskSpec, UpdateOrder,
@@ -16,7 +15,8 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::{SlotTasks, tolerance};
 use crate::plan::draft::Draft;
-use crate::plan::{PullProgress, SessionState, filter, volumes};
+use crate::plan::suitability::{self, reserves_nothing};
+use crate::plan::{PullProgress, SessionState, volume_home};
 use crate::state::Change;
 
 /// A slot that gets its new task now.
@@ -37,7 +37,8 @@ pub(super) fn keep_old_tasks(
         return BTreeSet::new();
     }
     // Along with the pull, a node has plugins create their volumes, and looks for containers that write to them.
-    let checks_volumes = volumes::uses_plugin(&service.spec.task) || volumes::is_sole(service);
+    let checks_volumes =
+        volume_home::uses_plugin(&service.spec.task) || volume_home::is_sole(service);
     let pulls_first = checks_volumes || may_lack_image(draft, service);
     let old = chosen.iter().filter(|it| {
         let running = it.tasks.running();
@@ -88,12 +89,8 @@ pub(super) fn can_keep(service: &Service, update: &Update, slot: Slot) -> bool {
 fn needs_place_of_old_task(service: &Service) -> bool {
     let spec = &service.spec.task;
     let has_bind_mount = spec.container.written_paths().next().is_some();
-    (spec.is_stateful() || volumes::uses_plugin(spec) || has_bind_mount) && takes_a_place(service)
-}
-
-/// Whether a task fits on a node however much is reserved there.
-pub(in crate::plan) fn reserves_nothing(spec: &TaskSpec) -> bool {
-    spec.reservations == Resources::default() && spec.generic.is_empty()
+    (spec.is_stateful() || volume_home::uses_plugin(spec) || has_bind_mount)
+        && takes_a_place(service)
 }
 
 /// Whether a task of the service may keep another one off its node.
@@ -123,7 +120,7 @@ pub(super) fn pending_pull(
     let node = draft.state.node(old.node?)?;
     let is_needed = stops_early
         && a_failure_stops(update)
-        && filter::unsuitable(spec, node).is_none()
+        && suitability::unsuitable(spec, node).is_none()
         && (may_lack_image_on(draft, spec, node) || needs_check(service, old));
     if !is_needed {
         return None;
@@ -145,7 +142,7 @@ fn may_lack_image(draft: &Draft<'_>, service: &Service) -> bool {
     let takes_tasks = |node: &&Arc<Node>| {
         node.status.state == NodeState::Up
             && node.spec.availability == Availability::Active
-            && filter::unsuitable(spec, node).is_none()
+            && suitability::unsuitable(spec, node).is_none()
     };
     let mut nodes = draft.state.nodes().filter(takes_tasks);
     spec.container.image.name != BUILT_IN
@@ -168,15 +165,4 @@ pub(super) fn may_lack_image_on(draft: &Draft<'_>, spec: &TaskSpec, node: &Node)
         .zip(known_digest(spec))
         .is_some_and(|(it, digest)| it.images.contains(&digest));
     !(has_it || spec.container.image.name == BUILT_IN)
-}
-
-/// Whether an update is preparing `new` while `old` runs. A rejected task stays until the update has counted it.
-pub(in crate::plan) fn is_prepared_beside(service: &Service, old: &Task, new: &Task) -> bool {
-    let update = service.updating();
-    let replaces =
-        update.is_some_and(|it| it.replacing.contains(&old.slot) && !it.failed.contains(&old.slot));
-    replaces
-        && old.template != service.template
-        && new.template == service.template
-        && (!new.status.state.ended() || new.status.state == TaskState::Rejected)
 }

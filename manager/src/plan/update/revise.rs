@@ -12,7 +12,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::rollback_target::{RollbackError, earlier, passed_over, served};
-use super::{canary_slots, conflicts, inherit, job_state, start_order, version};
+use super::{conflicts, inherit, job_state, start_order, version};
 use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
@@ -306,7 +306,7 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
             update.failed.clear();
         }
         // A canary is not ready until it accepts connections there.
-        canary_slots::begins(update);
+        super::resume_canary(update);
     }
 }
 

@@ -8,7 +8,7 @@ use skep_proto::task::{Task, TaskState};
 
 use super::tolerance;
 use crate::plan::attempt;
-use crate::plan::orchestrate::{Claim, claim};
+use crate::plan::claim::{Claim, claim};
 use crate::plan::routes::is_routed;
 use crate::plan::summary::service_summary;
 use crate::state::{STEADY_AFTER, State};

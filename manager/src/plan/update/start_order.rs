@@ -1,5 +1,4 @@
-//! Decides which of several tasks in a slot stays, when a held task may start, and which spec a slot gets if it loses
-//! its task during an update. Pure.
+//! Decides which of several tasks in a slot stays, and when a held task may start. Pure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -8,17 +7,16 @@ use std::time::Duration;
 
 use skep_proto::ids::TaskId;
 use skep_proto::node::NodeState;
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{Service, Update};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{canary_slots, first_batch, regression};
 use crate::plan::draft::{Draft, SlotFilter};
-use crate::plan::routes::is_routed;
-use crate::plan::routes::trial::{self, Trial};
+use crate::plan::routes::trial::Trial;
+use crate::plan::slot_template::{is_done, is_on_hold, target_revision, template_before};
 use crate::plan::stop::{self, Purpose};
-use crate::plan::{attempt, fence, stateful};
+use crate::plan::{fence, stateful};
 use crate::state::{Change, State};
 
 /// Without a health check, a program with a wrong flag or a missing file is reported as running before it exits.
@@ -139,30 +137,6 @@ pub(super) fn can_take_over(
     }
 }
 
-/// Whether a paused update has interrupted or failed the trial of a new task. The proxies no longer report on it.
-pub(in crate::plan) fn is_on_hold(state: &State, service: &Service, task: &Task) -> bool {
-    let paused = service
-        .unfinished()
-        .filter(|update| update.state == UpdateState::Paused)
-        .filter(|update| !trial::changes_only_routes(service, update));
-    paused.is_some_and(|update| {
-        update.replacing.contains(&task.slot) || update.failed.contains(&task.slot)
-    }) && task.template == service.template
-        && task.desired <= TaskState::Running
-        && (is_routed(state, task) || regression::of(state, service, task).is_some())
-}
-
-/// Returns the target revision of a service's last update, or 0 if there was none.
-pub(in crate::plan) fn target_revision(service: &Service) -> u64 {
-    service.update.as_ref().map_or(0, |update| update.to)
-}
-
-/// Whether a new task has succeeded. It may do so before it is seen running.
-fn is_done(state: &State, service: &Service, task: &Task) -> bool {
-    let new = task.template == service.template && task.desired <= TaskState::Running;
-    new && attempt::succeeded(state, service, task)
-}
-
 fn superfluous(state: &State, service: &Service, slot: Slot) -> Vec<Arc<Task>> {
     // A task displaced by a drain stops when its replacement runs; that is decided elsewhere.
     let to_run = |task: &&Arc<Task>| task.desired <= TaskState::Running && !state.gives_way(task);
@@ -255,69 +229,6 @@ fn alone(state: &State, task: &Task) -> bool {
     })
 }
 
-/// Returns the template for a new task of a slot. During an unfinished update a slot keeps its template: only the
-/// update decides what is replaced, and when.
-pub(in crate::plan) fn template_for(state: &State, service: &Service, slot: Slot) -> u64 {
-    if service.unfinished().is_none() {
-        return service.template;
-    }
-    let before = template_before(service);
-    let tasks = state.tasks_in(service.id, slot);
-    let last = tasks
-        .filter(|task| service.templates.contains_key(&task.template))
-        // A slot that was scaled away and is created again does not become a canary because of its old task.
-        .filter(|task| before.is_none() || task.desired < TaskState::Remove)
-        .max_by_key(|task| {
-            // In a paused update, an old task that has outlasted its replacement shows that the slot was never updated.
-            let stopping = state.times(task.id).stopping;
-            let outlasts = service
-                .updating()
-                .is_none()
-                .then_some((stopping.is_none(), stopping));
-            // A new task that was withdrawn has never run.
-            let stays = task.desired < TaskState::Remove;
-            (
-                stays,
-                state.gives_way(task),
-                outlasts,
-                task.created,
-                task.id,
-            )
-        });
-    match (last.map(|task| task.template), before) {
-        (Some(last), Some(before)) if last == service.template => {
-            match canary_slots::is_still_canary(state, service, slot) {
-                true => last,
-                false => before,
-            }
-        }
-        (None, None) if first_batch::excludes(state, service, slot) => {
-            previous_template(service).unwrap_or(service.template)
-        }
-        (last, before) => last.or(before).unwrap_or(service.template),
-    }
-}
-
-/// Returns the previous template if new slots get it: while a canary is not promoted, a pre-update job runs, or the update
-/// is paused by its failures.
-fn template_before(service: &Service) -> Option<u64> {
-    let update = service.unfinished()?;
-    let has_failed = update.state == UpdateState::Paused && !update.failed.is_empty();
-    previous_template(service).filter(|_| update.holds_back() || has_failed)
-}
-
-/// Returns the template that an unfinished update falls back to.
-pub(in crate::plan) fn previous_template(service: &Service) -> Option<u64> {
-    let update = service.unfinished().filter(|it| !it.state.rolls_back())?;
-    let before = &service.kept(update.from)?.spec.task;
-    let same = service
-        .templates
-        .iter()
-        .rev()
-        .find(|(number, spec)| **number != service.template && ***spec == *before);
-    same.map(|(number, _)| *number)
-}
-
 /// Keeps the previous template for new slots, even if no task uses it any more.
 pub(super) fn keep_before(service: &mut Service) {
     let holds_back = service.unfinished().filter(|it| it.holds_back());
@@ -330,18 +241,4 @@ pub(super) fn keep_before(service: &mut Service) {
         let before = Arc::new(before.spec.task.clone());
         service.templates.entry(from).or_insert(before);
     }
-}
-
-/// Whether a terminated task is not restarted, because its update is not progressing and the task that it was to
-/// replace still exists. A task displaced by a drain does not count, as it must be replaced anyway: giving up here
-/// would cause attempts without the service's restart delay.
-pub(in crate::plan) fn given_up(state: &State, service: &Service, task: &Task) -> bool {
-    if service.updating().is_some() {
-        return false;
-    }
-    let mut others = state.tasks_in(service.id, task.slot);
-    others.any(|other| {
-        let stays = other.desired <= TaskState::Running && !state.gives_way(other);
-        other.id != task.id && stays && !other.status.state.ended()
-    })
 }

@@ -8,13 +8,13 @@ use skep_proto::node::{Node, NodeState};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_move::{MovePhase, VolumeMove};
 
-use super::{all, edited, find, forget_left_on, host, is_isolated_on, uses};
-use crate::plan::affinity::Rules;
-use crate::plan::filter::{self, Unfit};
+use super::{edited, forget_left_on, host, is_isolated_on, uses};
+use crate::plan::affinity_rules::Rules;
+use crate::plan::moved_data::{all, find, holds, is_old_copy, lists, slot_node};
 use crate::plan::stop::{Conditions, Guard, Purpose, Refusal};
-use crate::plan::volume_move::placement::{claims, holds, is_old_copy, lists, slot_node};
-use crate::plan::volumes;
-use crate::plan::{level, standby};
+use crate::plan::suitability::{self, Unfit};
+use crate::plan::volume_move::placement::claims;
+use crate::plan::{filter, level, standby_copy, volume_home};
 use crate::state::slot_volumes::{self, SlotVolume};
 use crate::state::{Change, State};
 
@@ -180,7 +180,7 @@ pub(in crate::plan) fn immovable(state: &State, from: &Node, volumes: &[String])
     if let Some(name) = directory_beside(state, from, volumes) {
         return Some(format!(
             "its tasks also write to {}, which is a directory of the node, and skep cannot move that",
-            volumes::described(name)
+            volume_home::described(name)
         ));
     }
     None
@@ -276,7 +276,7 @@ fn choose_target(
     });
     // The node of a standby copy has most of the data already.
     let has_standby = |id: NodeId| {
-        let mut standbys = standby::active(state);
+        let mut standbys = standby_copy::active(state);
         standbys.any(|copy| copy.node == id && copy.is_of(from.id, &record.volumes))
     };
     candidates.sort_by_key(|id| !has_standby(*id));
@@ -284,7 +284,7 @@ fn choose_target(
         let to = state.node(to).filter(|_| named.is_none())?;
         claims.iter().find_map(|claim| {
             let spec = &claim.service.spec;
-            let reason = filter::unsuitable(&spec.task, to)?.text();
+            let reason = suitability::unsuitable(&spec.task, to)?.text();
             let target = &to.description.hostname;
             Some(format!(
                 "{} cannot run on node {target}: {reason}",
@@ -385,7 +385,8 @@ pub(crate) fn obstacle(
             .volume(name)
             .into_iter()
             .flat_map(|volume| volume.users_on(to.id));
-        let users = users.map(|(user, _)| (volumes::on_loss(state, user, name).is_none(), user));
+        let users =
+            users.map(|(user, _)| (volume_home::on_loss(state, user, name).is_none(), user));
         if let Some((is_gone, user)) = users.min() {
             let advice = if is_gone {
                 format!(

@@ -4,20 +4,15 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use skep_proto::backup::is_bind;
-use skep_proto::node::Node;
-use skep_proto::option::ON_VOLUME_LOSS;
 use skep_proto::service::Service;
-use skep_proto::spec::{Mode, MountSource, TaskSpec};
-use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
-use skep_proto::time::WallTime;
+use skep_proto::spec::{Mode, MountSource};
+use skep_proto::task::Slot;
 
 use super::conflict::Conflict;
-use super::home::Home;
-use super::placement::split;
-use super::{Policy, Subject, is_live};
-use crate::plan::filter::{self, Unfit};
-use crate::state::volumes::{Presence, is_pinned};
-use crate::state::{Change, Entry, State, VolumeUser, slot_volumes};
+use crate::plan::suitability;
+use crate::plan::volume_home::{Policy, Subject};
+use crate::plan::volume_obstacles::obstacle;
+use crate::state::{State, VolumeUser, slot_volumes};
 
 /// Warnings of one kind for one service.
 const MAX_WARNINGS: usize = 3;
@@ -59,7 +54,7 @@ pub fn check_update(state: &State, old: &Service, new: &Service) -> Result<(), S
     if old.spec.same_tasks(&new.spec) {
         return Ok(());
     }
-    super::plugins::check_update(state, old, new)?;
+    crate::plan::volume_plugins::check_update(state, old, new)?;
     let found = slots(state, new, u32::MAX).find_map(|slot| {
         replaced_data(state, old, new, slot).or_else(|| obstacle(state, new, slot, &old.spec.task))
     });
@@ -102,7 +97,7 @@ fn replaced_data(state: &State, old: &Service, new: &Service, slot: Slot) -> Opt
             .and_then(|mount| source_in(new, mount))
             .filter(is_new)
         {
-            let data = super::described(name);
+            let data = crate::plan::volume_home::described(name);
             let host = &node.description.hostname;
             let copy = if is_bind(name) {
                 format!("tar -C {name} -c .")
@@ -118,153 +113,6 @@ fn replaced_data(state: &State, old: &Service, new: &Service, slot: Slot) -> Opt
         }
     }
     None
-}
-
-/// Returns why a task with the spec of `service` could not follow one with the spec `old` on the node with its data.
-pub(crate) fn obstacle(
-    state: &State,
-    service: &Service,
-    slot: Slot,
-    old: &TaskSpec,
-) -> Option<String> {
-    if let Some(reason) = super::plugins::obstacle(state, service, slot, old) {
-        return Some(reason);
-    }
-    let subject = Subject::of_slot(state, service, slot)
-        .filter(|subject| subject.policy() != Policy::Empty)?;
-    let at = match subject.home() {
-        Home::Own(at) => at,
-        Home::Split(one, other) => {
-            return Some(format!("{}: {}", subject.user, split(&one, &other).text()));
-        }
-        _ => return None,
-    };
-    let node = at.node;
-    // The policy has decided already what becomes of the data on such a node.
-    if state.is_down(node.id)
-        || node.spec.availability.drains()
-        || filter::unsuitable(old, node).is_some()
-    {
-        return None;
-    }
-    let mut tasks = state.tasks_in(service.id, slot);
-    let runs_there = tasks.any(|task| task.node == Some(node.id) && is_live(task));
-    let unfit = if runs_there {
-        subject.lasting_unfit(node)?
-    } else {
-        filter::unsuitable(subject.spec, node)?
-    };
-    let (volume, host) = (&at.volume, &node.description.hostname);
-    let copy = state
-        .volume(volume)
-        .and_then(|record| record.copies.get(&node.id));
-    if is_bind(volume) {
-        return Some(format!(
-            "{} cannot run on {host}, which has its data in {volume}: {}; scale the service to 0, copy that directory, and \
-             run: skep volume use {volume} --node NODE",
-            subject.user,
-            unfit.text()
-        ));
-    }
-    if copy.is_some_and(|copy| copy.is_external()) {
-        return Some(format!(
-            "{} cannot run on {host}, which has its volume {volume}: {}; skep cannot move that volume, so copy the data \
-             yourself and repeat this with --{} empty",
-            subject.user,
-            unfit.text(),
-            ON_VOLUME_LOSS.flag
-        ));
-    }
-    Some(format!(
-        "{} cannot run on {host}, which has its volume {volume}: {}; move the volume first: skep volume move {volume} \
-         --from {host} --to NODE (if the constraints exclude that node, scale the service to 0 for the move)",
-        subject.user,
-        unfit.text()
-    ))
-}
-
-impl Subject<'_> {
-    /// Returns why a node refuses this slot's next task even after its predecessor and all stopping tasks have ended.
-    fn lasting_unfit(&self, node: &Node) -> Option<Unfit> {
-        let lasting = |state: &State| {
-            let mut all = filter::all_unfit(state, self.service, self.spec, node).into_iter();
-            all.find(|unfit| {
-                use Unfit::{DiskFault, NetworkFault, NotActive, NotUp, VolumeMoving};
-                !matches!(
-                    unfit,
-                    NotUp | NotActive | NetworkFault | DiskFault | VolumeMoving(_)
-                )
-            })
-        };
-        lasting(self.state)?;
-        let ends = |task: &Task| {
-            let is_own = (task.service, task.slot) == (self.service.id, self.user.slot);
-            !task.status.state.ended() && (is_own || task.desired > TaskState::Running)
-        };
-        let ending = self.state.tasks_on(node.id).filter(|task| ends(task));
-        let changes = ending.map(|task| Change::Observed {
-            task: task.id,
-            status: TaskStatus::of(TaskState::Shutdown, WallTime::default()),
-        });
-        let entry = Entry {
-            changes: changes.collect(),
-            ..Entry::default()
-        };
-        let mut later = self.state.draft();
-        later.apply(self.state.applied().saturating_add(1), &entry);
-        lasting(&later)
-    }
-
-    /// Warns that a new volume may exist on a node that the restored managers have not heard from.
-    fn unreported(&self) -> Option<String> {
-        let pending = &self.state.volume_restore()?.pending;
-        let node = pending.iter().find(|node| self.state.is_down(**node))?;
-        let volume = self.volumes.iter().find(|volume| volume.exclusive)?;
-        matches!(self.home(), Home::None).then(|| {
-            format!(
-                "{} gets a new volume {}, although {} may have one: that node has not reported since the restore",
-                self.user, volume.name, self.state.host(*node)
-            )
-        })
-    }
-
-    /// Warns of a copy with data that this slot's next task does not get, or of an outdated one that it gets.
-    fn surprise(&self) -> Option<String> {
-        let node = match self.home() {
-            Home::Own(at) | Home::Existing(at) => Some(at.node.id),
-            Home::Ambiguous(volume, nodes) if self.policy() != Policy::Empty => {
-                return Some(self.ambiguous(volume, &nodes).text());
-            }
-            Home::None => None,
-            _ => return None,
-        };
-        let user = &self.user;
-        self.volumes.iter().filter(|volume| !is_bind(&volume.name)).find_map(|volume| {
-            let (name, record) = (&volume.name, self.state.volume(&volume.name)?);
-            let own = record.users.get(user);
-            if own.is_some_and(|binding| Some(binding.node) == node || binding.service == self.service.id) {
-                return None;
-            }
-            let copies = record.copies.iter().filter(|(_, copy)| copy.presence > Presence::Expected && !copy.shared);
-            let copies: Vec<_> = copies.filter_map(|(id, copy)| Some((self.state.node(*id)?, copy))).collect();
-            let is_pinned_to = |at: &Node| is_pinned(self.spec) && self.suits(at);
-            if let Some((at, _)) = copies.iter().find(|(at, copy)| copy.outdated && !copy.closed && is_pinned_to(at)) {
-                let host = &at.description.hostname;
-                return Some(format!("{user} is pinned to {host}, so it gets the outdated copy of volume {name} there"));
-            }
-            let is_used = |at: &Node| record.users_on(at.id).next().is_some();
-            let matters = |at: &Node| own.map_or(self.follows(volume), |binding| binding.node == at.id);
-            let has_one = node.is_some_and(|id| record.users_on(id).next().is_some());
-            let (at, _) = copies.iter().find(|(at, copy)| {
-                Some(at.id) != node && !copy.outdated && (is_used(at) || !copy.empty) && matters(at) && !has_one
-            })?;
-            let host = &at.description.hostname;
-            Some(format!(
-                "{user} does not get the data of volume {name} on {host}, because it runs on another node; see: skep \
-                 volume ls --cluster"
-            ))
-        })
-    }
 }
 
 /// Returns what the user should know about the volumes of a service that is created or whose tasks are replaced.
@@ -304,7 +152,7 @@ pub(crate) fn empty_namesake(state: &State, service: &Service) -> Option<String>
         let name = &volume.name;
         // Readers go to the writer if they can, and each node has its own directory for a bind mount.
         let record = state.volume(name).filter(|_| !is_bind(name) && subject.writer_of(name).is_none())?;
-        let mut suitable = state.nodes().filter(|node| filter::unsuitable(spec, node).is_none());
+        let mut suitable = state.nodes().filter(|node| suitability::unsuitable(spec, node).is_none());
         let source = suitable.find_map(|node| {
             let sources = record.data_elsewhere(node.id, &service.spec.name, volume.writable);
             sources.into_iter().find(|source| record.usable(source.node).is_some())

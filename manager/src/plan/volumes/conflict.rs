@@ -20,7 +20,7 @@ pub enum Conflict {
     #[error(
         "{service} would write to {} beside {other}, which is not in its stack. Give it data of its own; if they are to \
          share it, {}set x-skep.volume_writers to many",
-        super::described(.mounted),
+        crate::plan::volume_home::described(.mounted),
         if is_bind(.mounted) { "" } else { "declare the volume as external, or " }
     )]
     OtherStack {

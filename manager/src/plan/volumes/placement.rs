@@ -6,21 +6,17 @@ use std::collections::BTreeMap;
 use skep_proto::backup::is_bind;
 use skep_proto::ids::NodeId;
 use skep_proto::node::{Availability, Node, NodeState};
-use skep_proto::shares;
-use skep_proto::task::{Slot, Task};
+use skep_proto::task::Task;
 use skep_proto::time::ClusterTime;
 
-use super::home::{Home, Located};
-use super::wait::{Placement, Wait};
-use super::{Policy, Subject, described, is_live};
-use crate::plan::filter::{self, Unfit};
-use crate::plan::{Liveness, SessionState, standby, stateful};
+use crate::plan::suitability::{self, Unfit};
+use crate::plan::volume_home::{Home, Located, Policy, Subject, described, is_live, waits_for};
+use crate::plan::volume_obstacles::split;
+use crate::plan::volume_wait::{MAX_NAMED, Placement, Wait};
+use crate::plan::{Liveness, SessionState, filter, standby_copy, stateful};
+use crate::state::State;
 use crate::state::legacy::Release;
-use crate::state::volumes::{Presence, Volume, VolumeCopy, is_pinned};
-use crate::state::{State, VolumeUser};
-
-/// Nodes that one message names.
-const MAX_NAMED: usize = 5;
+use crate::state::volumes::{Presence, Volume, VolumeCopy};
 
 /// Places a pending task. Returns `None` if no record applies to it.
 pub(in crate::plan) fn place(
@@ -98,76 +94,9 @@ pub(crate) fn waiting(state: &State) -> impl Iterator<Item = (&Task, String, Str
         })
 }
 
-/// Whether the next task of this one's slot would wait for its node, however long that is away.
-pub(crate) fn waits_for(state: &State, task: &Task) -> bool {
-    Subject::of_task(state, task)
-        .is_some_and(|it| it.policy() == Policy::Wait && matches!(it.home(), Home::Own(_)))
-}
-
 /// Whether a task should run on a node that is down, and its slot would wait for that node.
 pub(crate) fn is_with_silent_node(state: &State, task: &Task) -> bool {
     is_live(task) && task.node.is_some_and(|node| state.is_down(node)) && waits_for(state, task)
-}
-
-/// The scheduler filter for a task that may go to any node.
-pub(in crate::plan) fn unfit(state: &State, task: &Task, node: &Node) -> Option<Unfit> {
-    if matches!(task.slot, Slot::Node(_)) {
-        return super::writers::second_global_writer(state, task, node.id);
-    }
-
-    let subject = Subject::of_task(state, task)?;
-    if let Some(unfit) = subject.second_writer(node.id) {
-        return Some(unfit);
-    }
-
-    let waits = subject.policy() == Policy::Wait;
-    subject.volumes.iter().find_map(|volume| {
-        let (name, record) = (&volume.name, state.volume(&volume.name)?);
-        let own = record.users.get(&subject.user);
-        if is_bind(name) && lacks_share(state, record, &subject.user, name, node) {
-            return Some(Unfit::Share(name.clone()));
-        }
-        let Some(copy) = record.copies.get(&node.id) else {
-            let mut present = record
-                .copies
-                .values()
-                .filter(|it| it.presence > Presence::Expected);
-            if waits && subject.is_sticky() && present.clone().any(|it| !it.outdated) {
-                return Some(Unfit::Volume(name.clone()));
-            }
-            // The node would create a local volume in place of the share.
-            let is_share = (subject.policy() != Policy::Empty || volume.exclusive)
-                && present.any(|it| it.shared);
-            return (is_share && volume.plugin.is_none() && !volume.directory)
-                .then(|| Unfit::Share(name.clone()));
-        };
-        let chosen =
-            is_pinned(subject.spec) && own.is_none_or(|it| it.service != subject.service.id);
-        let is_own = own.is_some_and(|it| it.node == node.id) && !record.is_superseded(node.id)
-            || subject.parent().is_some();
-        // An outdated copy is set aside first, which is impossible while others use it, and for external data.
-        let blocked = copy.outdated
-            && !(chosen || is_own)
-            && if copy.directory {
-                waits
-            } else {
-                copy.plugin.is_some() || !record.is_idle(state, node.id)
-            };
-        (copy.closed || blocked).then(|| Unfit::VolumeMoved(name.clone()))
-    })
-}
-
-/// Whether a slot has written to a directory on a share, and a node has another directory at that path.
-fn lacks_share(state: &State, record: &Volume, user: &VolumeUser, path: &str, node: &Node) -> bool {
-    let own = record.users.get(user).map(|binding| binding.node);
-    let is_shared = |node: &NodeId| record.copies.get(node).is_some_and(|copy| copy.shared);
-    let Some(former) = own.filter(is_shared).and_then(|id| state.node(id)) else {
-        return false;
-    };
-    let (before, labels) = (&former.description.labels, &node.description.labels);
-    // After a reboot, the former node may not have the share yet.
-    !shares::contains(labels, path)
-        || shares::contains(before, path) && !shares::is_same(before, labels, path)
 }
 
 impl Subject<'_> {
@@ -196,7 +125,8 @@ impl Subject<'_> {
         let has_predecessor = slot.any(|it| it.node == Some(node.id) && !it.status.state.ended());
         let is_busy = unfit == Unfit::Former
             || has_predecessor
-                && Some(&unfit) == filter::occupied(state, self.service, self.spec, node).as_ref();
+                && Some(&unfit)
+                    == suitability::occupied(state, self.service, self.spec, node).as_ref();
         // A rebooted node may report its failed task before it counts as up.
         let session = seen
             .and_then(|it| it.nodes.get(&node.id))
@@ -232,7 +162,7 @@ impl Subject<'_> {
             ..Wait::default()
         };
         if is_busy {
-            wait.reason = filter::explain(&BTreeMap::from([(Unfit::Former, 1)]));
+            wait.reason = suitability::explain(&BTreeMap::from([(Unfit::Former, 1)]));
         } else {
             (wait.reason, wait.advice) = self.explain(at, &unfit);
         }
@@ -354,12 +284,12 @@ impl Subject<'_> {
             };
             format!("to restore a backup: skep backup restore {subject} --node NODE")
         });
-        let standby = standby::promotable(self.state, volume).ok();
+        let standby = standby_copy::promotable(self.state, volume).ok();
         let promote = standby
             .filter(|standby| standby.source == node)
             .map(|standby| {
                 let host = self.state.host(standby.node);
-                let command = standby::command(self.state, standby, volume);
+                let command = standby_copy::command(self.state, standby, volume);
                 format!("to use the standby copy on {host}: {command}")
             });
         let others = spares.chain(restore).chain([empty]);
@@ -431,54 +361,5 @@ impl Subject<'_> {
             volume,
             ..Wait::default()
         }
-    }
-
-    pub(super) fn ambiguous(&self, volume: String, nodes: &[&Node]) -> Wait {
-        let hosts: Vec<&str> = nodes
-            .iter()
-            .take(MAX_NAMED)
-            .map(|it| &*it.description.hostname)
-            .collect();
-        let more = if nodes.len() > MAX_NAMED {
-            " and more"
-        } else {
-            ""
-        };
-        Wait {
-            reason: format!(
-                "volume {volume} exists on {}{more}, and nothing tells which copy is current",
-                hosts.join(", ")
-            ),
-            advice: vec![format!(
-                "to choose one: {} --node NODE",
-                self.use_command(&volume)
-            )],
-            volume,
-            ..Wait::default()
-        }
-    }
-}
-
-pub(super) fn split(one: &Located<'_>, other: &Located<'_>) -> Wait {
-    let [here, there] = [one, other].map(|it| &it.node.description.hostname);
-    Wait {
-        volume: other.volume.clone(),
-        reason: format!(
-            "{} is on {here}, but {} is on {there}",
-            described(&one.volume),
-            described(&other.volume)
-        ),
-        advice: vec![if is_bind(&other.volume) {
-            format!(
-                "copy that directory; then: skep volume use {} --node {here}",
-                other.volume
-            )
-        } else {
-            format!(
-                "to bring them together: skep volume move {} --from {there} --to {here}",
-                other.volume
-            )
-        }],
-        ..Wait::default()
     }
 }

@@ -6,24 +6,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use skep_proto::backup::is_bind;
-use skep_proto::expand::may_name_slot;
-use skep_proto::ids::NodeId;
 use skep_proto::level::Feature;
 use skep_proto::node::Node;
 use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
 use skep_proto::service::{Service, Update};
 use skep_proto::spec::{Mode, Mount, MountSource, STACK_LABEL, UpdateOrder};
-use skep_proto::task::{Slot, Task};
+use skep_proto::task::Slot;
+use skep_proto::template::may_name_slot;
 
-use super::{Conflict, Subject, described, is_live};
-use crate::plan::filter::{self, Unfit};
-use crate::state::volumes::{Mount as MountRecord, Volume, is_wanted};
-use crate::state::{State, VolumeUser, slot_volumes};
-
-/// Whether a service has `--volume-writers one`.
-pub(crate) fn is_sole(service: &Service) -> bool {
-    service.spec.options().volume_writers == Some(VolumeWriters::One)
-}
+use super::Conflict;
+use crate::plan::suitability::{self, Unfit};
+use crate::plan::volume_home::{Subject, described, is_live, is_sole};
+use crate::state::{State, slot_volumes};
 
 /// Whether a mount's source may hold what a slot of the service has written. A bind mount that was only read does not.
 fn is_written(state: &State, service: &Service, source: &str) -> bool {
@@ -238,7 +232,7 @@ fn other_stack(state: &State, service: &Service, mount: &Mount, source: &str) ->
             .copies
             .get(&binding.node)
             .is_some_and(|copy| copy.shared);
-        let suits = |node: &Arc<Node>| filter::unsuitable(&service.spec.task, node).is_none();
+        let suits = |node: &Arc<Node>| suitability::unsuitable(&service.spec.task, node).is_none();
         state
             .service_named(&user.service)
             .is_some_and(|other| is_foreign(other))
@@ -265,19 +259,6 @@ pub(crate) fn writer_on_each_node(state: &State, service: &Service) -> Option<St
          to it at once; use a replicated service instead",
         spec.name, VOLUME_WRITERS.flag
     ))
-}
-
-/// Returns the tasks that should run and write to a copy of a volume.
-fn writers<'a>(
-    state: &'a State,
-    record: &'a Volume,
-    on_copy: impl Fn(&MountRecord) -> bool + 'a,
-) -> impl Iterator<Item = (&'a VolumeUser, &'a MountRecord)> {
-    let mounts = record.mounts.iter();
-    let writing = mounts.filter(move |((_, task), mount)| {
-        on_copy(mount) && mount.binding.writable && is_wanted(state, *task)
-    });
-    writing.map(|((user, _), mount)| (user, mount))
 }
 
 /// Refuses a change after which the next task, or the job before it, would wait for another writer for good.
@@ -327,41 +308,4 @@ pub(in crate::plan) fn end_second_writer(volume: &str, writer: &str) -> String {
         "stop {writer}, mount {volume} read-only, or remove the limit with --{} auto",
         VOLUME_WRITERS.flag
     )
-}
-
-/// The scheduler filter for a global task. Its node would hold it back too, but an update would then wait without a verdict.
-pub(super) fn second_global_writer(state: &State, task: &Task, node: NodeId) -> Option<Unfit> {
-    let service = state.service(task.service)?;
-    let subject = Subject::of_any_slot(state, service, task.template, task.slot)?;
-    // Only the node knows whether two subpaths overlap.
-    let mut written = subject.spec.container.written_volumes();
-    if written.any(|(_, volume)| volume.subpath.is_some()) {
-        return None;
-    }
-    subject.second_writer(node)
-}
-
-impl Subject<'_> {
-    /// The scheduler filter for `--volume-writers one`, of this service or of the one that writes already.
-    pub(super) fn second_writer(&self, node: NodeId) -> Option<Unfit> {
-        let state = self.state;
-        let is_own_sole = is_sole(self.service);
-        self.volumes
-            .iter()
-            .filter(|volume| volume.writable && !is_bind(&volume.name))
-            .find_map(|volume| {
-                let record = state.volume(&volume.name)?;
-                // A global service may have a disk on each node, which the records do not tell from a share.
-                let is_shared = matches!(self.user.slot, Slot::Replica(_))
-                    && record.copies.values().any(|copy| copy.shared);
-                let on_copy = |mount: &MountRecord| is_shared || mount.binding.node == node;
-                let (other, _) = writers(state, record, on_copy).find(|(user, mount)| {
-                    let service = mount.binding.service;
-                    **user != self.user
-                        && (is_own_sole
-                            || state.service(service).is_some_and(|other| is_sole(other)))
-                })?;
-                Some(Unfit::SecondWriter(volume.name.clone(), other.to_string()))
-            })
-    }
 }

@@ -6,11 +6,14 @@
 mod container;
 mod drill;
 mod file;
+mod job;
 mod network;
 mod node;
+mod route;
 mod service;
 mod task;
 mod token;
+mod turn;
 
 use std::sync::Arc;
 

@@ -9,7 +9,7 @@ use skep_proto::ids::NodeId;
 use skep_proto::route;
 use skep_proto::time::ClusterTime;
 
-use crate::state::{Change, RouteOperation, State, Stop, Turn, TurnPhase};
+use crate::state::{State, Stop, Turn, TurnPhase};
 
 /// The lowest that Cloudflare accepts on most plans.
 const DEFAULT_TTL: Duration = Duration::from_secs(60);
@@ -224,22 +224,5 @@ impl State {
         self.active_turn().filter(|turn| {
             matches!(turn.stop, Stop::Reboot | Stop::Removal) && turn.phase <= TurnPhase::Granted
         })
-    }
-
-    /// The operation for a restored state, whose original may still serve the same names.
-    pub(crate) fn pause_dns(&self) -> Option<Change> {
-        let settings = self.route_settings();
-        if settings.dns.provider.is_none() && settings.dns.floating.is_empty() {
-            return None;
-        }
-        let change = [("dns-paused".to_owned(), "on".to_owned())].into();
-        let paused = super::Settings::clone(settings).with(&change).ok()?;
-        Some(self.put_route_settings(paused))
-    }
-}
-
-impl From<Published> for Change {
-    fn from(published: Published) -> Self {
-        RouteOperation::PutPublished(Arc::new(published)).into()
     }
 }

@@ -3,8 +3,9 @@
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::level::Feature;
 
-use super::{Binding, Presence, Volume, VolumeEvent, VolumeUser};
+use super::{Binding, Presence, Volume, VolumeEvent};
 use crate::state::State;
+use crate::state::slot_volumes::VolumeUser;
 
 /// A record that is being changed.
 pub(super) struct VolumeEdit<'a> {

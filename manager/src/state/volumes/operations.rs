@@ -7,10 +7,8 @@ use skep_proto::level::Feature;
 use skep_proto::option::VolumeLoss;
 use skep_proto::time::ClusterTime;
 
-use super::{
-    Binding, Presence, StandbyChange, VolumeCopy, VolumeEdit, VolumeSettings, VolumeUser,
-    aside_name,
-};
+use super::{Binding, Presence, StandbyChange, VolumeCopy, VolumeEdit, VolumeSettings, aside_name};
+use crate::state::slot_volumes::VolumeUser;
 use crate::state::{ApplyError, State};
 
 /// A change to the records of volumes.

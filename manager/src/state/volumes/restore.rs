@@ -9,9 +9,10 @@ use skep_proto::backup::is_bind;
 use skep_proto::ids::{NodeId, ServiceId};
 use skep_proto::node::Node;
 
-use super::{Binding, CopyReport, Presence, Restore, VolumeEdit, VolumeUser};
+use super::{Binding, CopyReport, Presence, Restore, VolumeEdit};
 use crate::state::State;
 use crate::state::legacy::Release;
+use crate::state::slot_volumes::VolumeUser;
 
 impl State {
     /// `is_of_old_backup`: the state may be from before the nodes were upgraded, so it does not tell which can report.

@@ -7,8 +7,9 @@ use skep_proto::service::Service;
 use skep_proto::spec::{Mode, PublishMode};
 use skep_proto::task::Slot;
 
-use super::{Binding, Volume, VolumeUser};
-use crate::state::{State, slot_volumes};
+use super::{Binding, Volume};
+use crate::state::State;
+use crate::state::slot_volumes::{self, VolumeUser};
 
 impl State {
     /// Whether all tasks of a service could run on the nodes of a writer, and the service wants its data.

@@ -9,10 +9,10 @@ use skep_proto::shares;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::volume_plugin::{Scope, scope_on};
 
-use super::{Binding, Mount, Presence, VolumeEdit, VolumeUser, is_pinned};
+use super::{Binding, Mount, Presence, VolumeEdit, is_pinned};
 use crate::state::State;
 use crate::state::legacy::Release;
-use crate::state::slot_volumes::{self, SlotVolume};
+use crate::state::slot_volumes::{self, SlotVolume, VolumeUser};
 
 /// The number of users of a volume that are remembered although their service is gone.
 const REMOVED_USERS_KEPT: usize = 64;

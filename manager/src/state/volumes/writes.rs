@@ -9,9 +9,9 @@ use skep_proto::service::Service;
 use skep_proto::task::{Task, TaskState};
 
 use super::tasks::{has_started, mount};
-use super::{Anonymous, Volume, VolumeEdit, VolumeUser};
+use super::{Anonymous, Volume, VolumeEdit};
 use crate::state::State;
-use crate::state::slot_volumes::{self, SlotVolume};
+use crate::state::slot_volumes::{self, SlotVolume, VolumeUser};
 
 impl State {
     /// Starts the records of bind mounts. Nobody knows what their tasks have written, so all count as data.

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::in_time;
 use crate::decision::{Output, StandbyOutput, StandbyStep};
-use crate::plan::standby;
+use crate::plan::{standby, standby_copy};
 use crate::raft_store::{RaftStore, wall_time};
 use crate::record::write_standby;
 use crate::rpc::errors;
@@ -134,8 +134,8 @@ impl StandbyCalls {
         standby: &Standby,
     ) -> Result<Option<StandbyOutput>, Status> {
         let mut origin = None;
-        if standby::responds(state, standby.source) {
-            let mut others = standby::active(state);
+        if standby_copy::responds(state, standby.source) {
+            let mut others = standby_copy::active(state);
             let request = wire::EndCapturesRequest {
                 copy: Some(write_standby(standby, standby.source)),
                 keeps_staging: others.any(|other| other.is_of(standby.source, &standby.volumes)),
@@ -148,7 +148,7 @@ impl StandbyCalls {
                 .origin;
         }
 
-        if standby::responds(state, standby.node) {
+        if standby_copy::responds(state, standby.node) {
             // Without the source's word that it has the data, this may be the last copy.
             let is_spare = standby
                 .capture
@@ -163,7 +163,7 @@ impl StandbyCalls {
             }
         }
 
-        let is_done = |node| state.node(node).is_none() || standby::responds(state, node);
+        let is_done = |node| state.node(node).is_none() || standby_copy::responds(state, node);
         Ok((is_done(standby.source) && is_done(standby.node)).then_some(StandbyOutput::CleanedUp))
     }
 }

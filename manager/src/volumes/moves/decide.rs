@@ -6,7 +6,7 @@ use super::{MoveRequest, Step, abort, all, enter, expire, next, prepare, start};
 use crate::decision::{
     Call, CallError, CallId, Decisions, ErrorKind, MoveStep, Observations, Output,
 };
-use crate::plan::volumes;
+use crate::plan::volume_home;
 use crate::state::{Change, Entry, State, slot_volumes};
 
 /// Failures of a transfer, other than refusals, after which its move is aborted.
@@ -52,7 +52,7 @@ fn finish_drain(state: &State, observed: &Observations) -> Option<Change> {
     for node in state.surging_nodes().filter_map(|id| state.node(id)) {
         let waiting = state
             .pending()
-            .filter(|task| volumes::waits_for(state, task));
+            .filter(|task| volume_home::waits_for(state, task));
         for volume in waiting.flat_map(|task| slot_volumes::of_task(state, task, Some(node))) {
             let is_here = state
                 .volume(&volume.name)

@@ -89,7 +89,7 @@ fn install(world: &mut World, was_found: bool) {
 
 /// The node of each active copy, and whether that has data.
 fn copies(world: &World) -> Vec<(u128, bool)> {
-    let active = standby::active(&world.state);
+    let active = standby_copy::active(&world.state);
     active
         .map(|copy| (copy.node.bits(), copy.capture.is_some()))
         .collect()
@@ -103,7 +103,7 @@ fn running_on(world: &World) -> Vec<u128> {
 
 /// Promotes the copy of a machine that is declared to be off.
 fn promote(world: &mut World) {
-    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let copy = standby_copy::promotable(&world.state, "rows").unwrap();
     let off = fence::declare_off(&world.state, copy, world.facts.wall);
     let outcome = world.apply(standby::promotion(&world.state, copy, world.facts.now).with(off));
     assert!(outcome.is_fully_applied(), "{outcome:?}");
@@ -142,7 +142,7 @@ fn a_promoted_copy_is_installed_only_once_the_lease_of_the_old_task_has_expired(
     world.run(90);
     assert!(fence::grants(&world.state, NodeId::new(3), task));
 
-    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let copy = standby_copy::promotable(&world.state, "rows").unwrap();
     assert!(fence::awaits_lease(&world.state, copy));
     world.apply(standby::promotion(&world.state, copy, world.facts.now));
     assert!(!fence::grants(&world.state, NodeId::new(3), task));
@@ -280,7 +280,7 @@ fn the_removal_of_a_lost_half_of_the_nodes_ends_no_lease() {
             world.state.standbys().next().unwrap()
         ));
     }
-    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let copy = standby_copy::promotable(&world.state, "rows").unwrap();
     assert!(fence::unstoppable_writer(&world.state, copy).is_some());
     promote(&mut world);
     assert!(world.state.task(task).unwrap().status.state.ended());
@@ -336,7 +336,7 @@ fn a_drain_does_not_say_that_a_lost_source_is_off() {
     world.turn(1, NodeState::Down);
     world.edit_node(1, |node| node.spec.availability = Availability::Drain);
     world.run(30);
-    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let copy = standby_copy::promotable(&world.state, "rows").unwrap();
     assert!(fence::unstoppable_writer(&world.state, copy).is_some());
 }
 
@@ -360,7 +360,7 @@ fn a_copy_on_a_lost_node_ends_only_once_its_replacement_has_the_data() {
 #[test]
 fn a_promotion_survives_its_leader_and_the_return_of_the_source() {
     let mut world = world_with(|_| {});
-    let refusal = standby::promotable(&world.state, "rows").unwrap_err();
+    let refusal = standby_copy::promotable(&world.state, "rows").unwrap_err();
     assert!(refusal.to_string().contains("skep volume move rows"));
 
     world.turn(1, NodeState::Down);
@@ -384,7 +384,7 @@ fn a_promotion_survives_its_leader_and_the_return_of_the_source() {
 fn a_promotion_is_refused_if_the_source_has_returned_since_the_decision() {
     let mut world = world_with(|_| {});
     world.turn(1, NodeState::Down);
-    let copy = standby::promotable(&world.state, "rows").unwrap();
+    let copy = standby_copy::promotable(&world.state, "rows").unwrap();
     let entry = standby::promotion(&world.state, copy, world.facts.now);
     world.turn(1, NodeState::Up);
     assert!(!world.apply(entry).is_fully_applied());
@@ -602,7 +602,7 @@ fn only_the_default_interval_grows_after_a_long_refresh() {
         let mut world = world_with(|spec| {
             spec.labels.insert(STANDBY.label.into(), value.into());
         });
-        let captured = |world: &World| standby::active(&world.state).next().unwrap().capture;
+        let captured = |world: &World| standby_copy::active(&world.state).next().unwrap().capture;
         let mut times = Vec::new();
         while times.len() < 3 {
             refresh_taking(&mut world, 1, Duration::from_mins(1));

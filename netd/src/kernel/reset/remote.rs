@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{Connection, TCP};
+use crate::kernel::packet::checksum;
 use crate::names::MARK;
-use crate::peers::frame::checksum;
 
 const ATTEMPTS: usize = 3;
 /// The time for a client to respond.

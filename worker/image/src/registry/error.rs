@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use super::super::retry::{self, RetryHint};
-use super::reference::ReferenceError;
+use crate::reference::ReferenceError;
 
 /// Connection error texts which mean that no name server responded. They differ between C libraries.
 const NO_DNS_TEXTS: [&str; 2] = ["Temporary failure in name resolution", "Try again"];
@@ -158,14 +158,6 @@ impl RegistryError {
         };
         retry::failed(kind, self.to_string(), self.again())
     }
-}
-
-/// Returns whether retrying a blob request is pointless.
-pub(in super::super) fn is_final(error: &io::Error) -> bool {
-    matches!(
-        error.kind(),
-        io::ErrorKind::PermissionDenied | io::ErrorKind::InvalidInput
-    )
 }
 
 #[cfg(test)]

@@ -6,11 +6,11 @@ use skep_proto::spec::Platform;
 
 use super::super::blob::digest_of;
 use super::super::config::architecture;
-use super::super::samples::{Sample, Tar, TestStore, gzip, zstd};
 use super::super::{LayerState, Progress};
 use super::fake::{Fake, FakeResponse};
 use super::tests::{image, registries, serving};
 use super::*;
+use crate::tests::samples::{Sample, Tar, TestStore, gzip, zstd};
 
 const DOCKERS: &str = "application/vnd.docker";
 

@@ -8,8 +8,8 @@ use parking_lot::{Mutex, MutexGuard};
 use skep_proto::image::Digest;
 use tokio::sync::OwnedMutexGuard;
 
-use super::reference::Reference;
 use super::resolve::Resolved;
+use crate::reference::Reference;
 
 /// With [`MAX_DOCUMENT_BYTES`], this bounds the memory at 16 MiB. A usual document has 1 to 10 KiB.
 const MAX_DOCUMENTS: usize = 256;
@@ -87,7 +87,7 @@ mod tests {
     use super::super::fake::{Fake, FakeResponse};
     use super::super::tests::{honest, image, pull, registries, sample};
     use super::*;
-    use crate::samples::{Sample, Tar, TestStore};
+    use crate::tests::samples::{Sample, Tar, TestStore};
 
     #[tokio::test]
     async fn a_manifest_is_fetched_once_and_the_tag_is_always_checked() {

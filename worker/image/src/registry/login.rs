@@ -7,9 +7,9 @@ use super::Registries;
 use super::auth::{Challenge, RegistryAuth, basic};
 use super::error::RegistryError;
 use super::failures::Failures;
-use super::reference::{Reference, normal};
 use super::request::{RegistryRequest, accept};
 use super::settings::Endpoint;
+use crate::reference::{Reference, normal};
 
 /// The result of a registry login.
 #[derive(Clone, PartialEq, Eq, Debug)]

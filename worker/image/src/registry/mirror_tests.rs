@@ -1,9 +1,9 @@
 //! Tests that mirrors are tried before their registry and skipped when they fail.
 
-use super::super::samples::{Sample, TestStore};
 use super::fake::{Fake, FakeResponse};
 use super::tests::{honest, image, login, pull, sample};
 use super::*;
+use crate::tests::samples::{Sample, TestStore};
 
 /// Registries of which one has a mirror.
 fn mirrored(registry: &str, mirror: &str) -> Registries {

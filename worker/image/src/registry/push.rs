@@ -16,11 +16,11 @@ use super::super::outgoing::{Outgoing, OutgoingBlob, OutgoingDocument};
 use super::Registries;
 use super::auth::RegistryAuth;
 use super::error::RegistryError;
-use super::reference::Reference;
 use super::request::{accept, bounded};
 use super::resolve::{MANIFESTS, MAX_RESPONSE};
 use super::session::{Session, with_retries};
 use super::upload::{UploadState, Uploads};
+use crate::reference::Reference;
 
 /// Blobs that one push uploads at a time, as in Docker.
 const PARALLEL_UPLOADS: usize = 5;

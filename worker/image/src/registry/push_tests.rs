@@ -7,11 +7,11 @@ use reqwest::Url;
 use skep_proto::image::Digest;
 
 use super::super::blob::digest_of;
-use super::super::samples::{Sample, Tar, TestStore};
 use super::fake::{Fake, FakeRequest, FakeResponse};
 use super::forms_tests::{dockers, list};
 use super::tests::{image, login, pull, registries, serving};
 use super::*;
+use crate::tests::samples::{Sample, Tar, TestStore};
 
 /// Blobs and manifests by path.
 #[derive(Clone, Default)]

@@ -13,9 +13,9 @@ use super::auth::{Challenge, RegistryAuth, Token, TokenKey};
 use super::client::chain;
 use super::error::{RegistryError, UnreachableKind};
 use super::failures::Failures;
-use super::reference::{DEFAULT_REGISTRY, Reference};
 use super::settings::Endpoint;
 use super::{Registries, redirect};
+use crate::reference::{DEFAULT_REGISTRY, Reference};
 
 /// Maximum size of a response that is neither a manifest nor a blob.
 pub(super) const MAX_BODY: usize = 1 << 20;

@@ -13,8 +13,8 @@ use super::super::retry::RetryBudget;
 use super::Registries;
 use super::auth::RegistryAuth;
 use super::error::RegistryError;
-use super::reference::Reference;
 use super::request::{RegistryRequest, accept, wrong};
+use crate::reference::Reference;
 
 /// All supported manifest media types. Some registries convert a type that is not accepted.
 pub(super) const MANIFESTS: &str = "application/vnd.oci.image.index.v1+json, \

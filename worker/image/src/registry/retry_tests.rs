@@ -3,11 +3,11 @@
 use std::sync::Mutex;
 
 use super::super::retry::RetryHint;
-use super::super::samples::TestStore;
 use super::fake::{Fake, FakeRequest, FakeResponse};
 use super::request::{RegistryRequest, accept};
 use super::tests::{honest, image, login, pull, registries, sample, wanting_tokens};
 use super::*;
+use crate::tests::samples::TestStore;
 
 /// Each question gets these answers first, and only then the right one.
 fn troubled(

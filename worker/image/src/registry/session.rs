@@ -11,10 +11,10 @@ use super::super::retry::RetryBudget;
 use super::auth::{Challenge, RegistryAuth, Token, TokenKey};
 use super::error::RegistryError;
 use super::failures::Failures;
-use super::reference::Reference;
 use super::request::{RegistryRequest, wrong};
 use super::settings::Endpoint;
 use super::{Registries, redirect};
+use crate::reference::Reference;
 
 pub(super) type Attempt<'a, T> = BoxFuture<'a, Result<T, RegistryError>>;
 

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use ipnet::IpNet;
 
-use super::reference::{host_of, normal};
+use crate::reference::{host_of, normal};
 
 /// Registry connection settings.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]

@@ -13,9 +13,9 @@ use super::super::fetch::{BlobStream, ContentRef, Source};
 use super::Registries;
 use super::auth::RegistryAuth;
 use super::client::chain;
-use super::reference::Reference;
 use super::request::{RegistryRequest, accept};
 use super::resolve::MANIFESTS;
+use crate::reference::Reference;
 
 /// An image's content, from its registry or one of its mirrors.
 #[derive(Clone, Debug)]

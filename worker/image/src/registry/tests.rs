@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use skep_proto::image::Digest;
 
 use super::super::blob::digest_of;
-use super::super::samples::{Sample, Tar, TestStore};
 use super::fake::{Fake, FakeRequest, FakeResponse};
 use super::request::RegistryRequest;
 use super::*;
+use crate::tests::samples::{Sample, Tar, TestStore};
 
 fn noise(seed: u8, length: usize) -> Vec<u8> {
     let mut state = u32::from(seed) + 1;

@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use tar::EntryType;
 
-use super::super::samples::{Tar, gzip, zstd};
 use super::tests::{unpack, unpack_with};
 use super::*;
+use crate::tests::samples::{Tar, gzip, zstd};
 
 /// What must not change: everything that a file system says of every path of a tree.
 #[derive(PartialEq, Eq, Debug)]

@@ -5,9 +5,9 @@ use std::os::unix::fs::symlink;
 
 use tar::EntryType;
 
-use super::super::samples::{Tar, gzip, zstd};
 use super::tests::{unpack, unpack_with};
 use super::*;
+use crate::tests::samples::{Tar, gzip, zstd};
 
 /// A target with a neighbour that must stay as it is.
 struct Guarded {

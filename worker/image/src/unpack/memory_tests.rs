@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use super::super::samples::{Tar, gzip, zstd, zstd_wide};
 use super::tests::{unpack, unpack_with};
 use super::*;
+use crate::tests::samples::{Tar, gzip, zstd, zstd_wide};
 
 const MIB: usize = 1 << 20;
 /// Two runs of the same child differ by less: the kernel maps more or fewer pages of the program around one that is used.

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use tar::EntryType;
 
-use super::super::samples::{Tar, gzip, zstd};
 use super::*;
+use crate::tests::samples::{Tar, gzip, zstd};
 
 /// Runs before main, as the daemon's main does it first.
 extern "C" fn child() {

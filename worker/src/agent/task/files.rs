@@ -2,9 +2,10 @@
 
 use skep_netd::Kernel;
 use skep_proto::assignment::{AssignedFile, AssignedTask};
+use skep_proto::error::with_causes;
 use skep_proto::expand::TemplateContext;
 use skep_proto::file::{Content, FileId};
-use skep_proto::option::secret_env;
+use skep_proto::secret_env;
 use skep_proto::spec::FileUse;
 
 use super::exec::TaskRuntime;
@@ -12,7 +13,6 @@ use super::{Contents, Driver, RETRY_DELAY, TaskAssignment};
 use crate::agent::step::{Local, Stage, pending_files, signals};
 use crate::agent::templates::expand_templates;
 use crate::containers::{ExecError, InjectedFile};
-use skep_proto::error::with_causes;
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     pub(super) async fn give(&mut self, order: &TaskAssignment) {

@@ -14,7 +14,7 @@ use crate::containers::ExecError;
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     pub(super) async fn attach(&mut self, order: &TaskAssignment) {
-        if Predefined::of_task(&order.task.spec).is_some() {
+        if order.task.spec.predefined_network().is_some() {
             return self.reached(Stage::Attached);
         }
         if !creates_while_attaching(&order.task, &self.local) {
@@ -66,7 +66,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             return None;
         }
 
-        let netns = match Predefined::of_task(&order.task.spec) {
+        let netns = match order.task.spec.predefined_network() {
             Some(Predefined::Host) => Ok(self.tools.netd.host_netns()),
             _ => self.tools.netd.prepare_netns(self.id).await,
         };

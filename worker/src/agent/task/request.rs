@@ -24,7 +24,7 @@ pub(crate) fn container_request(task: &AssignedTask) -> ContainerRequest {
         ]),
         auth: task.auth.clone(),
         addresses: own_addresses(&task.attachments),
-        host_network: Predefined::of_task(&task.spec) == Some(Predefined::Host),
+        host_network: task.spec.predefined_network() == Some(Predefined::Host),
         joins: Default::default(),
         kept_volumes: (task.data.as_ref())
             .map(|data| data.volumes.clone())

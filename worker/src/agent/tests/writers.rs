@@ -1,6 +1,6 @@
 //! A task does not start on data that its predecessor still writes to.
 
-use skep_proto::expand::TemplateInputs;
+use skep_proto::assignment::TemplateInputs;
 use skep_proto::option::VOLUME_WRITERS;
 use skep_proto::spec::{Mount, MountSource, Propagation, VolumeUse};
 

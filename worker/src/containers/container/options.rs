@@ -3,18 +3,19 @@
 use std::collections::HashSet;
 
 use oci_spec::runtime::{Capability, PosixRlimit, PosixRlimitBuilder, PosixRlimitType};
-use skep_proto::spec::{Privileges, Seccomp as SeccompSpec, Ulimit};
-use skep_proto::validate::{self, CAPABILITIES};
-
-use super::super::{ContainerRequest, ExecError};
+use skep_proto::spec::{CAPABILITIES, Privileges, Seccomp as SeccompSpec, Ulimit};
 use skep_runtime::bundle::{ContainerPlan, Seccomp};
 use skep_runtime::seccomp::profile;
+
+use super::super::{ContainerRequest, ExecError};
 
 /// Computes the capabilities as Docker does. If `ALL` is added: all except the dropped ones. If `ALL` is dropped: only
 /// the added ones. Otherwise: Docker's defaults minus the dropped ones, plus the added ones.
 pub(super) fn capabilities(privileges: &Privileges) -> HashSet<Capability> {
     let named = |names: &[String]| -> Vec<&'static str> {
-        let known = names.iter().filter_map(|name| validate::capability(name));
+        let known = names
+            .iter()
+            .filter_map(|name| skep_proto::spec::capability(name));
         known.collect()
     };
     let (added, dropped) = (named(&privileges.cap_add), named(&privileges.cap_drop));
@@ -134,7 +135,7 @@ mod tests {
     fn every_known_name_has_its_number() {
         let known = CAPABILITIES.map(|name| capability(name).is_some());
         assert!(known.iter().all(|known| *known), "{known:?}");
-        for name in validate::ULIMITS {
+        for name in skep_proto::validate::ULIMITS {
             assert!(rlimit(name).is_some(), "{name}");
         }
     }

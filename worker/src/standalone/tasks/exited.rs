@@ -126,7 +126,7 @@ impl TaskContainer {
             options.network = NO_NETWORK;
             options.endpoints.push(EndpointConfig::on(network));
         }
-        if let Some(predefined) = Predefined::of_task(&assigned.spec) {
+        if let Some(predefined) = assigned.spec.predefined_network() {
             options.network = NetworkMode::Predefined(predefined);
         }
         Ok(StandaloneSpec { task, options })

@@ -112,7 +112,7 @@ impl TaskContainer {
             .any(|it| it.name == *reference || it.id.to_string() == *reference);
         let reason = if is_own {
             "is on that network through its service; to leave it, use: docker service update --network-rm"
-        } else if Predefined::of_task(&assigned.spec).is_some() {
+        } else if assigned.spec.predefined_network().is_some() {
             "is on the network host or none, which cannot be combined with others"
         } else if is_default_bridge(reference) || !used.links.is_empty() {
             "belongs to a task, which cannot use the default bridge or links; use another bridge, and aliases"

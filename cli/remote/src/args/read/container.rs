@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 
 use skep_proto::spec::{Device, Ulimit};
-use skep_proto::validate;
 
 /// A command split into words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -135,12 +134,12 @@ pub fn capability_or_reset(text: &str) -> Result<String, String> {
 /// # Errors
 /// Fails with a list of the known capabilities.
 pub fn capability(text: &str) -> Result<String, String> {
-    validate::capability(text)
+    skep_proto::spec::capability(text)
         .map(str::to_owned)
         .ok_or_else(|| {
             format!(
                 "unknown capability \"{text}\"; expected one of ALL, {}",
-                validate::CAPABILITIES.join(", ")
+                skep_proto::spec::CAPABILITIES.join(", ")
             )
         })
 }

@@ -1,6 +1,6 @@
 //! Parses `--secret` and `--config` values in Docker's syntax.
 
-use skep_proto::option::secret_env;
+use skep_proto::secret_env;
 
 /// The keys of `--secret` and `--config`, for error messages.
 const KEYS: &str = "source, target, uid, gid, mode, env";

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use skep_client::rpc;
-use skep_proto::route::AccessRecord;
+use skep_proto::access_log::AccessRecord;
 use skep_proto::wire;
 
 use super::args::LogsArgs;
 use crate::commands::client::Client;
-use crate::output::{self, hangup::stdout_closed};
+use crate::output;
+use crate::output::hangup::stdout_closed;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 

@@ -3,7 +3,7 @@
 use anyhow::Context;
 use skep_proto::file::{FileId, FileKind};
 use skep_proto::ids::{ConfigId, SecretId};
-use skep_proto::option::secret_env;
+use skep_proto::secret_env;
 use skep_proto::spec::{ContainerSpec, FileUse};
 
 use super::args::UpdateContainerArgs;

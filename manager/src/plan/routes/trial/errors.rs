@@ -8,7 +8,7 @@ use skep_proto::task::Task;
 
 use super::{MONITOR_ADVICE, ProxyReports, Trial, is_new_backend, time_limit};
 use crate::plan::routes::task_report::Responses;
-use crate::plan::update::{conversion, rotation};
+use crate::plan::{data, file_rotation};
 use crate::state::State;
 
 /// Fewer responses say little about a task.
@@ -38,7 +38,7 @@ impl ProxyReports {
         for responses in all.iter_mut().take_while(|_| is_refresh) {
             (responses.failed_before, responses.check_failed_before) = (false, false);
         }
-        let may_change_passwords = is_refresh || rotation::is_rotation(service, update);
+        let may_change_passwords = is_refresh || file_rotation::is_rotation(service, update);
         let fault = fault(service, &all, may_change_passwords)?;
         if service.spec.options().routing.max_error_rate.is_some() && !is_refresh
             || !is_new_backend(state, service, task)
@@ -48,7 +48,7 @@ impl ProxyReports {
 
         let limit = if !all.iter().any(|responses| responses.is_unavailable) {
             ERROR_LIMIT
-        } else if conversion::writes_data(state, task) {
+        } else if data::writes_data(state, task) {
             UPGRADE_LIMIT
         } else {
             time_limit(state, service)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use skep_proto::expand::TemplateInputs;
+use skep_proto::assignment::TemplateInputs;
 use skep_proto::ids::{ConfigId, SecretId};
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
 use skep_proto::task::TaskState;
