@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_manager::plan::fence;
-use skep_manager::plan::standby::{promotable, promotion};
+use skep_manager::plan::standby::promotion;
+use skep_manager::plan::standby_copy::promotable;
 use skep_manager::state::{
     Change, Entry, Standby, StandbyCapture, StandbyPhase, State, VolumeOperation, VolumeUser,
 };

@@ -1,6 +1,6 @@
 //! Who may write to a copy, and where a task with a bind mount goes.
 
-use skep_proto::option::{VOLUME_WRITERS, VolumeWriters};
+use skep_proto::option::VOLUME_WRITERS;
 use skep_proto::spec::{Mount, Propagation};
 
 use super::*;
@@ -115,7 +115,7 @@ fn the_node_of_a_running_task_learns_when_one_writer_is_set_or_removed() {
         });
 
         let assignment = assign(&bench.state, node, 1);
-        assert_eq!(VolumeWriters::is_sole(&assignment.tasks[&task]), is_sole);
+        assert_eq!(assignment.tasks[&task].is_sole_writer(), is_sole);
         assert!(bench.state.concerned_since(&before).has(node), "{is_sole}");
     }
 }
