@@ -107,8 +107,9 @@ pub async fn remove_when_released<'a>(
         return Err(refusal);
     }
     let start = Instant::now();
+    let mut changes = backend.client.changes(RELEASE_POLL);
     loop {
-        tokio::time::sleep(RELEASE_POLL).await;
+        changes.wait().await;
         match remove().await {
             Err(error) if error.is_refusal() && start.elapsed() < RELEASE_TIMEOUT => {}
             result => return result,

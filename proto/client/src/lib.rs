@@ -25,6 +25,7 @@
 //! # }
 //! ```
 
+mod changes;
 mod client;
 mod error;
 mod filter;
@@ -37,6 +38,7 @@ mod status;
 mod tests;
 pub mod transport;
 
+pub use changes::Changes;
 pub use client::{Client, Responses, request_id};
 pub use error::RpcError;
 pub use filter::{Dialect, Filters};

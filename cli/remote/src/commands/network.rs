@@ -217,6 +217,7 @@ async fn rm(client: &Client, args: RmArgs) -> anyhow::Result<ExitCode> {
 /// Docker.
 async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()> {
     let begin = Instant::now();
+    let mut changes = client.changes(RETRY_INTERVAL);
     loop {
         let refused = match remove(client, reference).await {
             Err(error) if is_refused(&error) && !is_not_found(&error) => error,
@@ -231,7 +232,7 @@ async fn remove_once_free(client: &Client, reference: &str) -> anyhow::Result<()
         if stays || begin.elapsed() > REMOVE_TIMEOUT {
             return Err(refused);
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        changes.wait().await;
     }
 }
 

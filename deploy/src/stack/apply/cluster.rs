@@ -43,10 +43,18 @@ pub async fn networks(client: &Client) -> anyhow::Result<Vec<Network>> {
 
 /// Fetches the cluster's networks, secrets, configs and services.
 pub async fn present(client: &Client) -> anyhow::Result<ExistingObjects> {
+    with_services_of(client, None).await
+}
+
+/// Like [`present`], but with only the services of `stack`, if there is one.
+pub(super) async fn with_services_of(
+    client: &Client,
+    stack: Option<&str>,
+) -> anyhow::Result<ExistingObjects> {
     let (networks, files, entries) = tokio::try_join!(
         networks(client),
         stored::all(client),
-        services(client, None)
+        services(client, stack)
     )?;
     let mut services = Vec::new();
     for entry in entries {

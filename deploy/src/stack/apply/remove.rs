@@ -19,7 +19,7 @@ use crate::stack::plan::ExistingObjects;
 
 /// How long to wait for tasks to stop and release their networks: a little more than the longest usual grace period.
 const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The interval between attempts.
+/// The longest pause between attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// How much of a stack is removed, and waited for.
@@ -92,10 +92,7 @@ async fn objects(session: Session<'_>, stack: &str) -> anyhow::Result<ExistingOb
     let is_own = |labels: &BTreeMap<String, String>| {
         labels.get(NAMESPACE).is_some_and(|label| label == stack)
     };
-    let mut present = cluster::present(session.client).await?;
-    present
-        .services
-        .retain(|service| is_own(&service.spec.labels));
+    let mut present = cluster::with_services_of(session.client, Some(stack)).await?;
     present
         .networks
         .retain(|network| is_own(&network.spec.labels));
@@ -106,6 +103,7 @@ async fn objects(session: Session<'_>, stack: &str) -> anyhow::Result<ExistingOb
 /// Waits until the managers have removed the services and the volumes. Returns why a volume is left, or nothing.
 async fn await_removal(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<String> {
     let mut announced = 0;
+    let mut changes = session.client.changes(RETRY_INTERVAL);
     loop {
         let release = turn.read().await?;
         for name in release.removed.iter().skip(announced) {
@@ -116,7 +114,7 @@ async fn await_removal(session: Session<'_>, turn: &Turn<'_>) -> anyhow::Result<
         if release.services_left.unwrap_or_default() == 0 && !release.deletes_volumes {
             return Ok(release.error);
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        changes.wait().await;
     }
 }
 
@@ -143,6 +141,7 @@ async fn remove_others(
         }
     }
     let begin = Instant::now();
+    let mut changes = client.changes(RETRY_INTERVAL);
     for network in networks {
         let name = &network.spec.name;
         session.announce("Removing", "network", name)?;
@@ -157,7 +156,7 @@ async fn remove_others(
                 break;
             }
             // Its tasks are still stopping.
-            tokio::time::sleep(RETRY_INTERVAL).await;
+            changes.wait().await;
         }
     }
     in_use.map_or(Ok(()), Err)

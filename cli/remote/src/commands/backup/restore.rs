@@ -177,6 +177,7 @@ impl Plan {
             id: self.request.request.clone(),
         };
         let mut shown = String::new();
+        let mut changes = client.changes(POLL_INTERVAL);
         loop {
             let status = client.call(rpc::GET_RESTORE, &message).await?;
             let is_stuck = status.node_down || !status.obstacle.is_empty();
@@ -224,7 +225,7 @@ impl Plan {
                 output::notice(&activity);
             }
             shown = activity;
-            tokio::time::sleep(POLL_INTERVAL).await;
+            changes.wait().await;
         }
     }
 }

@@ -164,6 +164,7 @@ async fn wait(
     deadline: Option<Instant>,
 ) -> anyhow::Result<ExitCode> {
     let mut last = None;
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let (node, here) = still_there(client, reference).await?;
         let moving = replacements.follow(client, node, &here).await;
@@ -184,7 +185,7 @@ async fn wait(
             ));
             return Ok(ExitCode::from(EXIT_TIMED_OUT));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     }
 }
 

@@ -74,12 +74,13 @@ async fn start(
 /// Waits until the rebalance of a service has ended, and checks that each slot runs on its new node.
 async fn wait(client: &Client, id: ServiceId, moves: &[&wire::PlannedMove]) -> anyhow::Result<()> {
     let id = id.to_string();
+    let mut changes = client.changes(POLL_INTERVAL);
     let name = loop {
         let service = query::service(client, &id).await?;
         if service.rebalance.is_none() && service.moving.is_empty() {
             break service.spec.name.clone();
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     };
     let request = wire::ListTasksRequest {
         services: vec![id],

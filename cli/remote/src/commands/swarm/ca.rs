@@ -43,6 +43,7 @@ pub(crate) async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<Exi
         return Ok(ExitCode::SUCCESS);
     }
     let mut printed = Vec::new();
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let now = progress_lines(&state);
         if now != printed && !args.quiet {
@@ -52,7 +53,7 @@ pub(crate) async fn rotate(client: &Client, args: &CaArgs) -> anyhow::Result<Exi
         if state.settled {
             break;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
         state = request_root(client, &wire::SwarmRootRequest::default()).await?;
     }
     output::line(pem(&state.root).trim_end())?;

@@ -126,6 +126,7 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, wire::Vo
     };
     let bar = ProgressBar::with_draw_target(None, target).with_style(style);
     let mut shown = String::new();
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let status = client
             .call(rpc::GET_VOLUME_MOVE, &wire::GetVolumeMoveRequest { id })
@@ -154,7 +155,7 @@ async fn watch(client: &Client, id: u64) -> anyhow::Result<(VolumeMove, wire::Vo
             output::notice(&activity);
         }
         shown = activity;
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     }
 }
 

@@ -1,0 +1,98 @@
+//! Lets a command that waits for the cluster look again as soon as something has happened.
+
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{Client, rpc};
+
+/// In a busy cluster, events never pause. A command must not send its requests as fast as it can then.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+/// A pause is also this many times as long as the look before it, which is slow in a large cluster.
+const PAUSE_PER_LOOK: u32 = 4;
+/// The responses that have piled up during one look count as one change, up to this many.
+const MAX_BACKLOG: usize = 1024;
+
+/// The pauses of a loop that reads the cluster's state until a goal is reached.
+pub struct Changes {
+    events: BoxStream<'static, ()>,
+    max_pause: Duration,
+    look_started: Instant,
+}
+
+impl Client {
+    /// Returns pauses that end with the cluster's next event, and at the latest after `max_pause`.
+    ///
+    /// The limit is for changes that have no event, and for tokens that may not read events.
+    pub fn changes(&self, max_pause: Duration) -> Changes {
+        let client = self.once();
+        // Only the first pause subscribes. The first response comes at once, and covers what has happened until then.
+        let subscribe = async move { client.stream(rpc::EVENTS, &Default::default()).await };
+        let responses = stream::once(subscribe).try_flatten();
+        let events = responses
+            .take_while(|response| std::future::ready(response.is_ok()))
+            .map(drop)
+            .ready_chunks(MAX_BACKLOG)
+            .map(drop)
+            .chain(stream::pending());
+        Changes {
+            events: events.boxed(),
+            max_pause,
+            look_started: Instant::now(),
+        }
+    }
+}
+
+impl Changes {
+    /// Waits until the state may have changed since the last pause.
+    pub async fn wait(&mut self) {
+        let look = self.look_started.elapsed();
+        let event = async {
+            sleep(MIN_PAUSE.max(look * PAUSE_PER_LOOK)).await;
+            self.events.next().await
+        };
+        timeout(self.max_pause, event).await.ok();
+        self.look_started = Instant::now();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::wire;
+    use tonic::Code;
+
+    use super::*;
+    use crate::tests::{failed, ok, scripted};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_with_an_event_or_at_its_limit() {
+        const LIMIT: Duration = Duration::from_secs(1);
+        for (reply, expected) in [
+            (ok(&wire::EventsAnswer::default()), [MIN_PAUSE, LIMIT]),
+            (failed(Code::PermissionDenied), [LIMIT, LIMIT]),
+            (failed(Code::Unavailable), [LIMIT, LIMIT]),
+        ] {
+            // A second subscription would find no reply, and panic.
+            let (client, _) = scripted([reply]);
+            let mut changes = client.changes(LIMIT);
+            for pause in expected {
+                let started = Instant::now();
+                changes.wait().await;
+                assert_eq!(started.elapsed(), pause);
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_look_is_followed_by_a_long_pause() {
+        let (client, _) = scripted([ok(&wire::EventsAnswer::default())]);
+        let mut changes = client.changes(Duration::from_secs(1));
+        sleep(Duration::from_millis(100)).await;
+
+        let started = Instant::now();
+        changes.wait().await;
+        assert_eq!(started.elapsed(), Duration::from_millis(400));
+    }
+}
