@@ -75,7 +75,7 @@ impl Bench {
         let cluster = Cluster::up_with(&program, 1, 1, &["--metrics-addr", "127.0.0.1:9323"]);
         let name = program.rsplit('/').next().unwrap_or_default();
         let prelude = format!(
-            "set -e; mkdir -p {WORK}; cd {WORK}; N={size}\nskep() {{ command {name} \"$@\"; }}\n{FUNCTIONS}"
+            "set -e; mkdir -p {WORK}; cd {WORK}; N={size}; SKEP={name}\nskep() {{ command $SKEP \"$@\"; }}\n{FUNCTIONS}"
         );
         let bench = Self { cluster, prelude };
 
@@ -86,7 +86,7 @@ impl Bench {
             "mkdir -p root/bin root/tmp; cp {} root/bin; root/bin/busybox --list | grep -vx busybox | xargs -I% ln -s busybox root/bin/%
             tar -C root -cf root.tar .; skep image import root.tar $BOX
             skep service create -q --name warm --mode global-job $BOX true; skep service rm warm
-            (exec {name} dashboard -p 0) >dashboard.log 2>&1 </dev/null &
+            (exec $SKEP dashboard -p 0) >dashboard.log 2>&1 </dev/null &
             until grep -q http dashboard.log; do sleep 0.1; done",
             busybox.display()
         ))?;

@@ -261,7 +261,7 @@ pub(super) const GROUPS: &[Group] = &[
         unit: "files in a volume",
         steps: r#"0 tree files; start db --mount source=rows,target=/rows --constraint node.role==manager $BOX sleep 9999; skep task cp files db:/rows/
 0 skep service update -q --constraint-rm node.role==manager db
-1 skep service update -q --standby 1h db; until skep volume ls --cluster --format json | grep -q '"captured": *"2'; do sleep 0.5; done
+1 skep service update -q --standby 1h db; until skep volume ls --cluster --format json | grep -q '"Captured": *"2'; do sleep 0.5; done
 1 skep drill restore db --standby -- true
 1 skep volume move rows --to node-2 # to its standby copy"#,
     },
@@ -293,7 +293,7 @@ pub(super) const GROUPS: &[Group] = &[
         usual: 20,
         unit: "MB, or tens of connections",
         steps: r#"0 start web --constraint node.role==worker $BOX sh -c "cd /tmp; head -c ${N}000000 /dev/zero >large; echo >small; exec httpd -f"
-0 (skep service port-forward web 8099:80) >forward.log 2>&1 </dev/null & until forwarded small; do sleep 0.2; done
+0 (exec $SKEP service port-forward web 8099:80) >forward.log 2>&1 </dev/null & until forwarded small; do sleep 0.2; done
 3 forwarded large
 3 forwarded "small?[1-${N}0]""#,
     },
