@@ -1,4 +1,4 @@
-//! Lets a command that waits for the cluster look again as soon as something has happened.
+//! Lets a command that waits for the cluster read its state as soon as something has happened.
 
 use std::time::Duration;
 
@@ -10,16 +10,16 @@ use crate::{Client, rpc};
 
 /// In a busy cluster, events never pause. A command must not send its requests as fast as it can then.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
-/// A pause is also this many times as long as the look before it, which is slow in a large cluster.
-const PAUSE_PER_LOOK: u32 = 4;
-/// The responses that have piled up during one look count as one change, up to this many.
+/// A pause is also this many times as long as the read before it, which is slow in a large cluster.
+const PAUSE_PER_READ: u32 = 4;
+/// The responses that have piled up during one read count as one change, up to this many.
 const MAX_BACKLOG: usize = 1024;
 
 /// The pauses of a loop that reads the cluster's state until a goal is reached.
 pub struct Changes {
     events: BoxStream<'static, ()>,
     max_pause: Duration,
-    look_started: Instant,
+    read_started: Instant,
 }
 
 impl Client {
@@ -40,7 +40,7 @@ impl Client {
         Changes {
             events: events.boxed(),
             max_pause,
-            look_started: Instant::now(),
+            read_started: Instant::now(),
         }
     }
 }
@@ -48,13 +48,13 @@ impl Client {
 impl Changes {
     /// Waits until the state may have changed since the last pause.
     pub async fn wait(&mut self) {
-        let look = self.look_started.elapsed();
+        let read = self.read_started.elapsed();
         let event = async {
-            sleep(MIN_PAUSE.max(look * PAUSE_PER_LOOK)).await;
+            sleep(MIN_PAUSE.max(read * PAUSE_PER_READ)).await;
             self.events.next().await
         };
         timeout(self.max_pause, event).await.ok();
-        self.look_started = Instant::now();
+        self.read_started = Instant::now();
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_slow_look_is_followed_by_a_long_pause() {
+    async fn a_slow_read_is_followed_by_a_long_pause() {
         let (client, _) = scripted([ok(&wire::EventsAnswer::default())]);
         let mut changes = client.changes(Duration::from_secs(1));
         sleep(Duration::from_millis(100)).await;
