@@ -243,6 +243,7 @@ impl Volumes {
     /// Renames a volume that no running container uses, and whose lock is held.
     pub(super) fn rename(&self, dir: &VolumeDir, target: &VolumeDir) -> Result<(), VolumeError> {
         fs::rename(&dir.root, &target.root).doing("rename the volume", &dir.root)?;
+        self.0.candidates.add_users_of(target);
         record::sync_directory(&self.0.root)?;
         // The uses count under no other name, but would again if the copy got its former name back.
         if let Err(error) = fs::remove_file(target.root.join(FILE))

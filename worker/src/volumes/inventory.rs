@@ -34,7 +34,7 @@ impl Inventory {
         }
     }
 
-    fn is_replaced(&self) -> bool {
+    pub(super) fn is_replaced(&self) -> bool {
         device_and_inode(&self.root) != self.original
     }
 

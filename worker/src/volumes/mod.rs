@@ -48,6 +48,7 @@ pub(crate) mod standby;
 #[cfg(test)]
 mod tests;
 pub(crate) mod transfer;
+mod users;
 pub(crate) mod uses;
 mod view;
 mod writers;
@@ -88,6 +89,7 @@ struct Inner {
     locks: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// Users whose container has ended: they need nothing mounted.
     stopped: Mutex<BTreeSet<String>>,
+    candidates: users::Candidates,
     /// The exec root with the Docker Engine API's sockets, whose directories tasks mount like volumes.
     api_root: OnceLock<PathBuf>,
     membership: Mutex<Option<copies::Membership>>,
@@ -193,6 +195,7 @@ impl Volumes {
             root: root.to_owned(),
             locks: Mutex::default(),
             stopped: Mutex::default(),
+            candidates: users::Candidates::default(),
             api_root: OnceLock::new(),
             membership: Mutex::default(),
             plugins: Arc::default(),
@@ -205,9 +208,11 @@ impl Volumes {
             watches: writes::Watches::default(),
         }));
         for place in volumes.places()? {
+            volumes.0.candidates.add_users_of(&place);
             // A missing user file must not delete an anonymous volume: its task does that when it is released.
             let record = place.read().ok().filter(Record::goes_with_task);
             if let Some(task) = record.and_then(|it| it.task) {
+                volumes.0.candidates.add(&task, &place);
                 place.restore_user(&task, &task);
                 continue;
             }
@@ -336,6 +341,7 @@ impl Volumes {
         if record.rebuilt || is_adopted {
             place.write(&record)?;
         }
+        self.0.candidates.add(&task, &place);
         place.use_by(&task, request.task_name)?;
         let is_shared = if let Some(global) = record.plugin.as_ref().map(|it| it.global) {
             new = self.mount_plugin_volume(&place, &mut record)?;
@@ -405,25 +411,15 @@ impl Volumes {
     pub fn release(&self, task: TaskId) -> Result<(), VolumeError> {
         self.unmount(task)?;
         let task = task.to_string();
-        for place in self.used_by(&task)? {
-            place.forget_user(&task)?;
-            self.let_go(&place)?;
+        for place in self.candidates(&task)? {
+            if place.is_used_by(&task) {
+                place.forget_user(&task)?;
+                self.let_go(&place)?;
+            }
+            self.0.candidates.forget(&task, &place);
         }
         self.stopped().remove(&task);
         Ok(())
-    }
-
-    /// Lists the tasks that use a volume, so that orphaned ones can be released. Blocks.
-    ///
-    /// # Errors
-    /// [`VolumeError::Files`].
-    pub fn users(&self) -> Result<BTreeSet<TaskId>, VolumeError> {
-        let mut found = BTreeSet::new();
-        for place in self.places()? {
-            let users = place.used_by().unwrap_or_default();
-            found.extend(users.keys().filter_map(|task| task.parse::<TaskId>().ok()));
-        }
-        Ok(found)
     }
 
     fn place(&self, name: &str) -> VolumeDir {

@@ -39,12 +39,6 @@ impl Volumes {
         self.place(name).content()
     }
 
-    /// Makes a task a user of a volume that its container mounts, if the file that says so is missing. Blocks shortly.
-    pub(crate) fn restore_user(&self, volume: &str, task: TaskId, task_name: &str) {
-        let place = self.place(volume);
-        place.restore_user(&task.to_string(), task_name);
-    }
-
     /// Unmounts the volumes whose users were all found stopped after a restart. Waits for no plugin.
     pub(crate) fn release_idle_plugin_volumes(&self) {
         for dir in self.places().unwrap_or_default() {
@@ -65,12 +59,6 @@ impl Volumes {
 
     pub(super) fn stopped(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.0.stopped.lock()
-    }
-
-    pub(super) fn used_by(&self, task: &str) -> Result<Vec<VolumeDir>, VolumeError> {
-        let mut places = self.places()?;
-        places.retain(|place| place.is_used_by(task));
-        Ok(places)
     }
 
     /// Whether all its users have stopped.

@@ -191,6 +191,23 @@ fn a_volume_in_use_cannot_be_removed_and_names_its_users() {
 }
 
 #[test]
+fn the_release_of_a_task_does_no_work_for_other_volumes() {
+    let [few, many] = [1, 30].map(|others| {
+        let rig = Rig::new();
+        rig.acquire(TASK, &named("data1")).unwrap();
+        let (volumes, none) = (rig.volumes(), BTreeMap::new());
+        for _ in 0..others {
+            volumes.create(None, None, &none, &none).unwrap();
+        }
+
+        let counted = allocation_counter::measure(|| volumes.release(TASK).unwrap());
+        assert!(volumes.users().unwrap().is_empty());
+        counted.count_total
+    });
+    assert!(many <= few + 5, "{few} and {many} allocations");
+}
+
+#[test]
 fn a_task_releases_a_volume_whose_server_is_unresponsive() {
     let rig = Rig::new();
     rig.acquire(TASK, &named("data1")).unwrap();
