@@ -79,6 +79,7 @@ fn task(id: u128, node: Option<u8>) -> Task {
         created: ClusterTime::ZERO,
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     }
 }
@@ -337,6 +338,7 @@ fn since(revision: u64, filters: &[(&str, &str)]) -> wire::EventsRequest {
         since: Some(at(revision)),
         until: None,
         filters: filters.collect(),
+        only_changes: false,
     }
 }
 
@@ -432,6 +434,23 @@ async fn an_event_stream_stops_at_the_until_revision() {
         }
     }
     assert_eq!(count, 1, "the creation, and not what the cluster did then");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_waiting_command_learns_of_a_change_and_gets_no_events() {
+    let alone = SingleManager::found().await;
+    let mut user = alone.user();
+    let request = wire::EventsRequest {
+        only_changes: true,
+        ..Default::default()
+    };
+    let mut stream = user.events(request).await.unwrap().into_inner();
+    let empty = Some(wire::EventsAnswer::default());
+    assert_eq!(stream.message().await.unwrap(), empty);
+
+    let web = creation(&service("web", 0));
+    user.create_service(web).await.unwrap();
+    assert_eq!(stream.message().await.unwrap(), empty);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -306,7 +306,7 @@ pub async fn stream(call: Call) -> Reply {
     let mut request = wire::EventsRequest {
         since: since_ns.map(|nanos| moment(Moment::WallMs(nanos / 1_000_000))),
         until: until_ms.map(|it| moment(Moment::WallMs(it))),
-        filters: Vec::new(),
+        ..Default::default()
     };
     let started = moment(Moment::WallMs(now_ms()));
 

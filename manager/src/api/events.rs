@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use skep_proto::event::Event;
 use skep_proto::time::WallTime;
 use skep_proto::wire;
@@ -19,6 +20,7 @@ use tonic::codegen::BoxStream;
 
 use super::Control;
 use super::event_filter::EventFilter;
+use super::watch::MIN_INTERVAL;
 use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{EventPosition, State};
@@ -77,6 +79,9 @@ impl Control {
         &self,
         request: wire::EventsRequest,
     ) -> Result<EventStream, Status> {
+        if request.only_changes {
+            return Ok(self.change_stream());
+        }
         crate::rpc::limits::filters("--filter", request.filters.iter().map(|it| &it.key))?;
         crate::rpc::limits::filters("--filter", request.filters.iter().map(|it| &it.value))?;
         let pairs = request.filters.into_iter().map(|it| (it.key, it.value));
@@ -135,6 +140,16 @@ impl Control {
             }
         });
         Ok(Box::pin(ReceiverStream::new(receiver)))
+    }
+
+    /// Responds at once, and after each change of the state. Changes in quick succession count as one.
+    fn change_stream(&self) -> EventStream {
+        let later = stream::unfold(self.store.watch(), |mut changes| async move {
+            tokio::time::sleep(MIN_INTERVAL).await;
+            changes.changed().await.ok().map(|()| ((), changes))
+        });
+        let all = stream::iter([()]).chain(later);
+        Box::pin(all.map(|()| Ok(wire::EventsAnswer::default())))
     }
 
     async fn follow(

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
+use skep_proto::wire;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::{Client, rpc};
 
-/// In a busy cluster, events never pause. A command must not send its requests as fast as it can then.
+/// A busy cluster changes all the time. A command must not send its requests as fast as it can then.
 const MIN_PAUSE: Duration = Duration::from_millis(20);
 /// A pause is also this many times as long as the read before it, which is slow in a large cluster.
 const PAUSE_PER_READ: u32 = 4;
@@ -23,13 +24,17 @@ pub struct Changes {
 }
 
 impl Client {
-    /// Returns pauses that end with the cluster's next event, and at the latest after `max_pause`.
+    /// Returns pauses that end with the next change of the cluster's state, and at the latest after `max_pause`.
     ///
-    /// The limit is for changes that have no event, and for tokens that may not read events.
+    /// The limit is for facts that the state does not hold, and for tokens that may not read events.
     pub fn changes(&self, max_pause: Duration) -> Changes {
         let client = self.once();
         // Only the first pause subscribes. The first response comes at once, and covers what has happened until then.
-        let subscribe = async move { client.stream(rpc::EVENTS, &Default::default()).await };
+        let request = wire::EventsRequest {
+            only_changes: true,
+            ..Default::default()
+        };
+        let subscribe = async move { client.stream(rpc::EVENTS, &request).await };
         let responses = stream::once(subscribe).try_flatten();
         let events = responses
             .take_while(|response| std::future::ready(response.is_ok()))
@@ -60,7 +65,6 @@ impl Changes {
 
 #[cfg(test)]
 mod tests {
-    use skep_proto::wire;
     use tonic::Code;
 
     use super::*;

@@ -281,9 +281,10 @@ async fn check(client: &Client, args: CheckArgs) -> anyhow::Result<ExitCode> {
     }
 
     let mut progress = Progress::new();
+    let mut changes = client.changes(POLL_INTERVAL);
     while check.running {
         progress.show("Checking", check.progress);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
         let message = wire::GetRepositoryCheckRequest {
             with_progress: progress.is_due(),
         };
@@ -343,6 +344,7 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
         run,
         ..Default::default()
     };
+    let mut changes = client.changes(POLL_INTERVAL);
     let result = loop {
         message.with_progress = progress.is_due();
         let result = client.call(rpc::GET_BACKUP_RUN, &message).await?;
@@ -350,7 +352,7 @@ async fn await_run(client: &Client, service: &str, run: u64) -> anyhow::Result<(
             break result;
         }
         progress.show(&format!("Backing up {subject}"), result.progress);
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     };
 
     show_warnings(&result.warnings);

@@ -32,6 +32,7 @@ pub(super) async fn set(client: &Client, enabled: bool) -> anyhow::Result<()> {
 
 async fn wait(client: &Client, enabled: bool) -> anyhow::Result<()> {
     let (start, mut shown) = (Instant::now(), String::new());
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let status = get(client).await?;
         ensure!(
@@ -55,6 +56,6 @@ async fn wait(client: &Client, enabled: bool) -> anyhow::Result<()> {
             output::notice(&format!("Waiting for:\n  {obstacles}"));
             shown = obstacles;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     }
 }

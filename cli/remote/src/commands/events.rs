@@ -31,6 +31,7 @@ pub(crate) async fn run(client: &Client, args: EventsArgs) -> anyhow::Result<Exi
         since: args.since.map(moment),
         until: args.until.map(moment),
         filters: filters(&args.filter)?,
+        only_changes: false,
     };
     loop {
         let mut stream = client.stream(rpc::EVENTS, &request).await?;

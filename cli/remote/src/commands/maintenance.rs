@@ -175,6 +175,7 @@ impl Stop {
                 id: Vec::new(),
                 ..*turn
             };
+            let mut changes = turn.client.changes(POLL_INTERVAL);
             while !matches!(
                 other.step(TurnStep::Unspecified).await?.phase(),
                 TurnPhase::Succeeded | TurnPhase::Failed
@@ -183,7 +184,7 @@ impl Stop {
                     started.elapsed() < self.timeout,
                     "the timeout has passed: {busy}"
                 );
-                sleep(POLL_INTERVAL).await;
+                changes.wait().await;
             }
             sleep(HANDOVER_TIME).await;
         }
@@ -195,6 +196,7 @@ impl Stop {
         turn.id = queued.turn;
 
         let mut shown = BTreeSet::new();
+        let mut changes = turn.client.changes(POLL_INTERVAL);
         loop {
             let response = turn.step(TurnStep::Claim).await?;
             // The error of the turn names those that refuse it.
@@ -223,7 +225,7 @@ impl Stop {
                 TurnPhase::Recovering | TurnPhase::Succeeded => {
                     bail!("the node has rebooted meanwhile")
                 }
-                _ => sleep(POLL_INTERVAL).await,
+                _ => changes.wait().await,
             }
         }
     }
@@ -310,12 +312,13 @@ impl Turn<'_> {
 
     /// Waits for the leader's verdict.
     pub(super) async fn wait(&self) -> anyhow::Result<()> {
+        let mut changes = self.client.changes(POLL_INTERVAL);
         loop {
             let response = self.step(TurnStep::Unspecified).await?;
             match response.phase() {
                 TurnPhase::Succeeded => return Ok(()),
                 TurnPhase::Failed => bail!(response.error),
-                _ => sleep(POLL_INTERVAL).await,
+                _ => changes.wait().await,
             }
         }
     }

@@ -18,8 +18,8 @@ use crate::commands::logs::args::LogsArgs;
 use crate::commands::logs::{self, LogTarget};
 use crate::output;
 
-/// For a manager of release 0.4, which does not wait until a run has changed.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The shortest time between two requests that find the run unchanged. The manager waits for a change itself.
+const MIN_INTERVAL: Duration = Duration::from_millis(250);
 /// How long the output of a finished run may take. A task on a lost node never ends its own.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Tasks whose output is read at a time.
@@ -81,6 +81,7 @@ async fn wait(
     };
     let (mut known, mut notice) = (BTreeSet::new(), String::new());
     loop {
+        let asked_at = tokio::time::Instant::now();
         let listed = client.call(rpc::LIST_JOBS, &request).await?;
         let run = listed
             .jobs
@@ -101,7 +102,7 @@ async fn wait(
             output::notice(&notice);
         }
         if request.seen.as_ref() == Some(&run) {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep_until(asked_at + MIN_INTERVAL).await;
         }
         request.seen = Some(run);
     }

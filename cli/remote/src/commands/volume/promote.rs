@@ -10,7 +10,7 @@ use skep_proto::rollout::{Request, RequestKind};
 use skep_proto::time::WallTime;
 use skep_proto::unit::duration_text;
 use skep_proto::wire::{self, CopyStatus};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use crate::commands::client::Client;
 use crate::commands::rows::time;
@@ -84,6 +84,7 @@ async fn promote(
         ..Default::default()
     };
     let mut waits_since = None;
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let response = client.call(rpc::PROMOTE_STANDBY, &message).await?;
         let Some(reason) = &response.deferral else {
@@ -96,7 +97,7 @@ async fn promote(
         });
         let timeout = if force { FORCED_TIMEOUT } else { TIMEOUT };
         ensure!(since.elapsed() < timeout, "nothing was changed: {reason}");
-        sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     }
 }
 
@@ -129,6 +130,7 @@ async fn installed(
         node: String::new(),
     };
     let started = Instant::now();
+    let mut changes = client.changes(POLL_INTERVAL);
     loop {
         let mut copies = client
             .call(rpc::LIST_COPIES, &request)
@@ -159,6 +161,6 @@ async fn installed(
             started.elapsed() < TIMEOUT,
             "node {node} has not installed the standby copy yet, and the leader keeps trying: {reason}"
         );
-        sleep(POLL_INTERVAL).await;
+        changes.wait().await;
     }
 }
