@@ -132,10 +132,9 @@ async fn send(
         let mut progress = BuildProgress::new(form);
         let is_partial = needed.is_some();
         let (messages, unsent) = context::send(first.clone(), context.clone(), needed.take());
-        let mut has_started = false;
         let following = async {
             let responses = client.exchange(rpc::BUILD_ANYWHERE, messages).await?;
-            follow(responses, &mut progress, &mut has_started).await
+            follow(responses, &mut progress).await
         };
         let error = match following.await {
             Ok(digest) => {
@@ -147,11 +146,8 @@ async fn send(
             Err(error) => error,
         };
 
-        // Release 0.4 takes a partial context for one that was cut off.
         let code = error.downcast_ref::<RpcError>().map(|error| error.code);
-        let needs_all =
-            code == Some(Code::OutOfRange) || code == Some(Code::Aborted) && !has_started;
-        if !(is_partial && needs_all) {
+        if !(is_partial && code == Some(Code::OutOfRange)) {
             progress.failed();
             return Err(unsent.get().map_or(error, |reason| anyhow!("{reason}")));
         }
@@ -175,7 +171,6 @@ fn limits(args: &LimitArgs) -> wire::BuildLimits {
 async fn follow(
     mut responses: Responses<wire::BuildProgress>,
     progress: &mut BuildProgress,
-    has_started: &mut bool,
 ) -> anyhow::Result<Digest> {
     loop {
         let next = responses
@@ -188,7 +183,6 @@ async fn follow(
             })?;
         let next =
             next.context("the daemon stopped during the build; finished steps stay cached")?;
-        *has_started = true;
         match next.event {
             Some(Event::Started(step)) => progress.started(&step),
             Some(Event::Output(output)) => progress.output(&output),
