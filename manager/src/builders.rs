@@ -83,6 +83,7 @@ pub fn service(id: ServiceId, spec: ServiceSpec) -> Service {
         moving: BTreeSet::new(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
     }
 }
 
@@ -100,6 +101,7 @@ pub fn task(id: TaskId, service: ServiceId) -> Task {
         created: ClusterTime::ZERO,
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     }
 }

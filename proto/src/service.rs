@@ -54,6 +54,23 @@ pub struct Service {
     pub rebalance: Option<Rebalance>,
     /// Why the autoscaler last changed the replica count; empty if it never has.
     pub scale_reason: String,
+    /// The condition of its update, if one was stored. Only managers have it, and only a change of its own sets it.
+    pub condition: Option<UpdateCondition>,
+}
+
+/// What an update waits for, or has ended with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct UpdateCondition {
+    /// The target of that update.
+    pub revision: u64,
+    /// Its version has failed its error rate before, so a quiet minute must not pass it.
+    pub needs_request: bool,
+    /// It was paused because a task accepts no connection on a route's port, or never responds there.
+    pub has_closed_port: bool,
+    /// A pull is being repeated.
+    pub waits_for_image: bool,
+    /// It was completed while most requests of its routes had got no response.
+    pub has_unserved_requests: bool,
 }
 
 /// The progress of a rebalance.

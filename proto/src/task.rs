@@ -21,7 +21,7 @@ pub const PAUSED: &str = "its container is paused";
 /// The same for [`TaskCondition::has_closed_ports`].
 pub const CLOSED_PORTS: &str = "it listens on no published port";
 
-/// The facts about a task that [`TaskStatus`] has no field for.
+/// What a task's node and the managers have noticed about it, besides its state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct TaskCondition {
     /// A user has paused its container.
@@ -44,6 +44,18 @@ pub struct TaskCondition {
     pub is_stuck: bool,
     /// It reads data that is now written on another node, and gives way to a task there.
     pub is_stray: bool,
+}
+
+impl TaskCondition {
+    /// Whether the task has served its published ports, and has not been seen to stop that.
+    pub fn has_served(self) -> bool {
+        self.has_listened && !self.is_stuck && !self.has_stopped_accepting
+    }
+
+    /// Whether it serves them now.
+    pub fn is_ready(self) -> bool {
+        self.has_served() && !self.has_closed_ports
+    }
 }
 
 /// A task as stored in the cluster state.
@@ -74,6 +86,21 @@ pub struct Task {
     /// Its addresses, in the order of the spec's networks, then on the ingress network if the service publishes ports
     /// there.
     pub attachments: Vec<Attachment>,
+    /// Its condition, if one was stored. Only managers have it, and only a change of its own sets it.
+    pub condition: Option<TaskCondition>,
+}
+
+impl Task {
+    /// Whether it is known to accept connections on its published ports.
+    pub fn accepts_connections(&self) -> bool {
+        self.condition.is_some_and(TaskCondition::is_ready)
+    }
+
+    /// See [`TaskCondition::has_stopped_accepting`].
+    pub fn has_stopped_accepting(&self) -> bool {
+        self.condition
+            .is_some_and(|condition| condition.has_stopped_accepting)
+    }
 }
 
 /// A task's slot in its service.

@@ -123,6 +123,7 @@ pub fn service(id: u128, spec: ServiceSpec) -> Service {
         moving: BTreeSet::new(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
     }
 }
 

@@ -291,6 +291,7 @@ mod tests {
                 created: ClusterTime::ZERO,
                 start_at: None,
                 lease_end: None,
+                condition: None,
                 attachments: Vec::new(),
             };
             let mut audit = Audit::new(before.clone(), false).keeping(keeps.map(Kept::All));

@@ -43,6 +43,7 @@ fn service(revision: u64, by: &str, update: Option<(UpdateState, u64, u64)>) -> 
         moving: BTreeSet::new(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
         update: update.map(|(state, from, to)| Update {
             state,
             from,

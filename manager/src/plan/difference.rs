@@ -206,6 +206,7 @@ fn of_task(draft: &Draft<'_>, id: TaskId) -> Vec<Change> {
                 slot: new.slot,
                 template: new.template,
                 lease_end: new.lease_end,
+                condition: None,
                 ..Task::clone(old)
             })));
         }

@@ -6,13 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skep_proto::file::FileId;
 use skep_proto::ids::{NetworkId, NodeId, ServiceId, TaskId};
+use skep_proto::service::UpdateCondition;
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::{ClusterTime, WallTime};
 
 use super::stop::{Conditions, Guard};
 use super::{Ids, Inputs, Liveness, MAX_CHANGES_SIZE, MAX_PASS_OBJECTS, Scope};
 use crate::record::change_size;
-use crate::state::{ApplyError, Change, Mark, State, UpdateCondition};
+use crate::state::{ApplyError, Change, Mark, State};
 
 /// A copy of the state that is edited through `apply`, with a record of the modified objects.
 pub(super) struct Draft<'a> {

@@ -99,16 +99,11 @@ pub(crate) fn confirmed_outcome(
         // Clients print the reason of a success as a warning.
         OutcomeState::Succeeded => {
             let warnings = [
-                unserved_requests,
-                silent_peers::final_warning,
-                isolated_proxy,
+                unserved_requests(service),
+                silent_peers::final_warning(state, service),
+                isolated_proxy(state, service),
             ];
-            outcome.reason += &Vec::from_iter(
-                warnings
-                    .iter()
-                    .filter_map(|warning| warning(state, service)),
-            )
-            .join("; ");
+            outcome.reason += &Vec::from_iter(warnings.into_iter().flatten()).join("; ");
         }
         OutcomeState::Paused if lacks_place(state, service, now) => {
             outcome.state = OutcomeState::Unschedulable
@@ -124,9 +119,10 @@ fn isolated_proxy(state: &State, service: &Service) -> Option<String> {
     routes::proxies::isolation_warning(state)
 }
 
-fn unserved_requests(state: &State, service: &Service) -> Option<String> {
+fn unserved_requests(service: &Service) -> Option<String> {
     let name = &service.spec.name;
-    state.has_unserved_requests(service).then(|| {
+    let condition = service.condition?;
+    (condition.has_unserved_requests && condition.revision == service.revision).then(|| {
         format!("most requests to the new tasks of {name} had no response when its update ended; to find the cause: skep service logs {name}")
     })
 }

@@ -8,7 +8,7 @@ use skep_proto::task::{Slot, Task, TaskState};
 
 use super::routes::{is_routed, trial};
 use super::{attempt, regression};
-use crate::state::State;
+use crate::state::{State, update_condition};
 
 /// Whether a paused update has interrupted or failed the trial of a new task. The proxies no longer report on it.
 pub(in crate::plan) fn is_on_hold(state: &State, service: &Service, task: &Task) -> bool {
@@ -156,7 +156,7 @@ pub(super) fn awaits_first_batch(state: &State, service: &Service, slot: Slot) -
         .kept(update.to)
         .and_then(|revision| revision.spec.mode.replicas());
     let is_added = replicas.is_some_and(|replicas| slot > Slot::Replica(replicas));
-    if !(is_added || state.update_condition(service).needs_request)
+    if !(is_added || update_condition(service).needs_request)
         || update.config.failure_action == FailureAction::Continue
         || update.config.parallelism == 0
     {

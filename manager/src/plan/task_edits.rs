@@ -129,6 +129,7 @@ pub(super) fn put_from(
         created: draft.now,
         start_at,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     };
     draft.change(Change::PutTask(Arc::new(task)));

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::ids::ServiceId;
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{Service, Update, UpdateCondition, UpdateState};
 use skep_proto::spec::UpdateOrder;
 use skep_proto::task::{Slot, Task, TaskState, TaskStatus};
 use skep_proto::time::ClusterTime;
@@ -42,7 +42,7 @@ use super::draft::Draft;
 use super::routes::trial::Trial;
 use super::slot_template::parallelism;
 use super::{attempt, restart_policy, scale_down};
-use crate::state::{Change, State, UpdateCondition};
+use crate::state::{Change, State};
 
 pub(super) use adopt::adopt;
 pub use canary::{CanaryError, aborted, promoted, with_canary};
@@ -326,6 +326,7 @@ fn replace(
         created: draft.now,
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     };
     draft.change(Change::PutTask(Arc::new(task)));

@@ -11,7 +11,7 @@ use super::report::{Report, Subject, task_name};
 use super::slots::{PLAN_GRACE, SlotTasks, lacks_paths};
 use crate::plan::stop::Conditions;
 use crate::plan::{attempt, why};
-use crate::state::{Cause, Impairment, Serving, State};
+use crate::state::{Cause, Impairment, Serving, State, task_condition};
 
 /// Longer than a restart with the default delay. With the time to notice a lost node, it stays below 15 s.
 const OUTAGE_GRACE: Duration = Duration::from_secs(8);
@@ -92,7 +92,7 @@ fn report_unserved_ports(report: &mut Report<'_>, service: &Service) -> bool {
             .filter(|task| state.serving(task) != Serving::No)
     };
     let is_stuck_for_long = |report: &mut Report<'_>, task: &Task| {
-        state.task_condition(task.id, &task.status).is_stuck
+        task_condition(task).is_stuck
             && state
                 .times(task.id)
                 .running
@@ -101,11 +101,10 @@ fn report_unserved_ports(report: &mut Report<'_>, service: &Service) -> bool {
     if report.has_critical_problem() || serving().next().is_none() {
         return false;
     }
-    if !serving().all(|task| state.has_stopped_accepting(task) || is_stuck_for_long(report, task)) {
-        let has_replica = serving()
-            .any(|task| state.serving(task) == Serving::Yes && state.accepts_connections(task));
-        let Some(task) = serving().find(|task| has_replica && state.has_stopped_accepting(task))
-        else {
+    if !serving().all(|task| task.has_stopped_accepting() || is_stuck_for_long(report, task)) {
+        let has_replica =
+            serving().any(|task| state.serving(task) == Serving::Yes && task.accepts_connections());
+        let Some(task) = serving().find(|task| has_replica && task.has_stopped_accepting()) else {
             return false;
         };
         let cause = format!(
@@ -122,7 +121,7 @@ fn report_unserved_ports(report: &mut Report<'_>, service: &Service) -> bool {
         return true;
     }
 
-    let are_closed = serving().all(|task| state.has_closed_ports(task));
+    let are_closed = serving().all(|task| task_condition(task).has_closed_ports);
     let (kind, cause) = match are_closed {
         true => (
             kind::SERVICE_DOWN,

@@ -16,7 +16,7 @@ use super::slots::{self, START_GRACE, SlotTasks};
 use super::{availability, jobs, kind};
 use crate::plan::stop::Conditions;
 use crate::plan::{self, attempt, task_counts, volumes, why};
-use crate::state::State;
+use crate::state::{State, task_condition};
 
 /// A task that stands for a problem of its service, and since when.
 type Witness<'a> = (&'a Task, ClusterTime);
@@ -383,7 +383,7 @@ fn empty_slots(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_
 
 fn paused_container(report: &mut Report<'_>, service: &Service, slots: &[SlotTasks<'_>]) {
     let state = report.state;
-    let is_paused = |task: &&Task| state.task_condition(task.id, &task.status).is_paused;
+    let is_paused = |task: &&Task| task_condition(task).is_paused;
     let current = slots.iter().filter_map(|slot| slot.current);
     let running = Vec::from_iter(current.filter(|task| slots::runs(state, task)));
     let Some(task) = running.iter().copied().find(is_paused) else {

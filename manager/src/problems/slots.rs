@@ -11,7 +11,7 @@ use skep_proto::time::ClusterTime;
 
 use super::report::Report;
 use crate::plan::attempt;
-use crate::state::{Restarts, STEADY_AFTER, Serving, State};
+use crate::state::{Restarts, STEADY_AFTER, Serving, State, task_condition};
 
 /// This many early exits in a row are a crash loop. Fewer are common while a stack starts.
 pub(super) const LOOP_EXITS: usize = 3;
@@ -88,14 +88,13 @@ impl<'a> SlotTasks<'a> {
     /// Returns the task in which a process was recently killed for lack of memory, and when.
     pub(super) fn memory_kill(&self, report: &mut Report<'_>) -> Option<(&'a Task, ClusterTime)> {
         let (state, current) = (report.state, self.current?);
-        let condition = |task: &Task| state.task_condition(task.id, &task.status);
-        if runs(state, current) && condition(current).lost_process {
+        if runs(state, current) && task_condition(current).lost_process {
             // The node does not say when.
             return Some((current, report.facts.now));
         }
 
         let killed = self.last_attempt();
-        let killed = killed.filter(|task| condition(task).ended_at_memory_limit)?;
+        let killed = killed.filter(|task| task_condition(task).ended_at_memory_limit)?;
         let at = state.times(killed.id).ended?;
         let is_history = killed.id != current.id && report.has_come(at.after(KILL_LISTED));
         (!is_history).then_some((killed, at))

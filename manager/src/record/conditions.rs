@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use skep_proto::ids::{NodeId, ServiceId, TaskId};
+use skep_proto::service::UpdateCondition;
 use skep_proto::task::TaskCondition;
 use skep_proto::time::ClusterTime;
 use skep_proto::wire::{self, WireError, WireId};
 
 use super::stored;
-use crate::state::{NodeCondition, UpdateCondition};
+use crate::state::NodeCondition;
 
 pub(super) fn write(node: NodeId, condition: &NodeCondition) -> stored::NodeCondition {
     let task_since = |(task, since): (&TaskId, &ClusterTime)| stored::TaskSince {

@@ -129,6 +129,7 @@ fn service() -> Arc<Service> {
         moving: [].into(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
     })
 }
 
@@ -169,6 +170,7 @@ fn task() -> Arc<Task> {
         created: time(1),
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: vec![],
     })
 }

@@ -11,7 +11,7 @@ use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::{Node, NodeStatus};
-use skep_proto::service::{Service, Update};
+use skep_proto::service::{Service, Update, UpdateCondition};
 use skep_proto::task::{Task, TaskCondition, TaskState, TaskStatus};
 use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::StoredToken;
@@ -22,8 +22,7 @@ use super::stacks::StackRecord;
 use super::webhooks::Webhook;
 use super::{
     BackupChange, CapacityDrill, EncryptionSetting, Job, NodeCondition, Published, RouteOperation,
-    ServicePatch, StackChange, State, Turn, UpdateCondition, VolumeOperation, WebhookChange,
-    routes,
+    ServicePatch, StackChange, State, Turn, VolumeOperation, WebhookChange, routes,
 };
 
 /// One change to the state. A `Put…` variant carries the whole object. Its `version` field is the version it is based

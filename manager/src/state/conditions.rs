@@ -1,41 +1,36 @@
-//! The facts about tasks and updates that are stored in records of their own. Pure.
+//! Reads and sets the conditions of tasks and updates. Pure.
 //!
-//! A record is written in the entry that changes its task or service. Without one, the sentences of earlier releases count.
+//! On disk, a condition is a record of its own, in the entry that changes its task or service. Without one, the sentences of
+//! earlier releases count.
 
 #[cfg(test)]
 mod tests;
 
-use skep_proto::ids::{ServiceId, TaskId};
-use skep_proto::service::Service;
-use skep_proto::task::{TaskCondition, TaskStatus};
+use std::sync::Arc;
 
-use super::listening::is_ready;
-use super::sentences::{self, UpdateCondition};
-use super::{Change, Object, State};
+use skep_proto::ids::{ServiceId, TaskId};
+use skep_proto::service::{Service, UpdateCondition};
+use skep_proto::task::{Task, TaskCondition, TaskStatus};
+
+use super::tasks::TaskKey;
+use super::{Change, Object, State, sentences};
+
+pub(crate) fn task_condition(task: &Task) -> TaskCondition {
+    task.condition
+        .unwrap_or_else(|| sentences::task_condition(&task.status))
+}
+
+pub(crate) fn update_condition(service: &Service) -> UpdateCondition {
+    let Some(update) = service.unfinished() else {
+        return UpdateCondition::default();
+    };
+    service
+        .condition
+        .filter(|condition| condition.revision == update.to)
+        .unwrap_or_else(|| sentences::update_condition(service, update))
+}
 
 impl State {
-    pub(crate) fn task_condition(&self, task: TaskId, status: &TaskStatus) -> TaskCondition {
-        let stored = self.task_conditions.get(&task).copied();
-        stored.unwrap_or_else(|| sentences::task_condition(status))
-    }
-
-    pub(crate) fn update_condition(&self, service: &Service) -> UpdateCondition {
-        let Some(update) = service.unfinished() else {
-            return UpdateCondition::default();
-        };
-        let stored = self.update_conditions.get(&service.id).copied();
-        stored
-            .filter(|condition| condition.revision == update.to)
-            .unwrap_or_else(|| sentences::update_condition(service, update))
-    }
-
-    pub(crate) fn has_unserved_requests(&self, service: &Service) -> bool {
-        let stored = self.update_conditions.get(&service.id);
-        stored.is_some_and(|condition| {
-            condition.has_unserved_requests && condition.revision == service.revision
-        })
-    }
-
     /// Returns the change that goes with a new status. Most tasks have no condition, and need no record.
     pub(crate) fn store_task_condition(
         &self,
@@ -44,14 +39,15 @@ impl State {
         mut condition: TaskCondition,
     ) -> Option<Change> {
         // A restarted daemon does not know that the task has listened.
-        if let Some(before) = self.task_conditions.get(&task) {
+        let stored = self.task(task).and_then(|task| task.condition);
+        if let Some(before) = stored {
             condition.is_stray = before.is_stray;
             condition.has_listened |= before.has_listened;
             condition.has_listened_soon |= before.has_listened_soon;
             condition.has_stopped_accepting |= before.has_listened && condition.has_closed_ports;
         }
-        let is_needed =
-            condition != TaskCondition::default() || condition != self.task_condition(task, status);
+        let known = stored.unwrap_or_else(|| sentences::task_condition(status));
+        let is_needed = condition != TaskCondition::default() || condition != known;
         is_needed.then_some(Change::SetTaskCondition(task, condition))
     }
 
@@ -64,7 +60,7 @@ impl State {
         let is_needed = condition.needs_request
             || condition.has_closed_port
             || condition.waits_for_image
-            || condition != self.update_condition(service);
+            || condition != update_condition(service);
         is_needed.then_some(Change::SetUpdateCondition(service.id, condition))
     }
 
@@ -77,7 +73,7 @@ impl State {
         else {
             return;
         };
-        let before = self.task_conditions.get(&id).copied().unwrap_or_default();
+        let before = task.condition.unwrap_or_default();
         // Another change sets this, and may have come in between.
         condition.is_stray = before.is_stray;
         let listens = condition.has_listened && !task.status.state.ended();
@@ -87,8 +83,8 @@ impl State {
             .listened_at
             .filter(|_| !(has_recovered && listens))
             .or(listens.then(|| self.time()));
-        self.task_conditions.insert(id, condition);
-        let hands_over = is_ready(before) != is_ready(condition)
+        self.put_task_condition(id, condition);
+        let hands_over = before.is_ready() != condition.is_ready()
             && self
                 .tasks_in(task.service, task.slot)
                 .any(|other| other.id != id && !other.status.state.ended());
@@ -105,15 +101,32 @@ impl State {
             .service(id)
             .is_some_and(|service| service.version == self.meta.index)
         {
-            self.update_conditions.insert(id, condition);
+            self.put_update_condition(id, condition);
+        }
+    }
+
+    /// Leaves the task's version as it is.
+    pub(super) fn put_task_condition(&mut self, id: TaskId, condition: TaskCondition) {
+        if let Some(entry) = self.tasks.get_mut(&TaskKey(id)) {
+            Arc::make_mut(&mut entry.task).condition = Some(condition);
+            self.index.strays.extend(condition.is_stray.then_some(id));
+        }
+    }
+
+    /// Leaves the service's version as it is.
+    pub(super) fn put_update_condition(&mut self, id: ServiceId, condition: UpdateCondition) {
+        if let Some(service) = self.services.get_mut(&id) {
+            Arc::make_mut(service).condition = Some(condition);
         }
     }
 
     pub(super) fn condition_records(&self) -> impl Iterator<Item = Object> + '_ {
-        let tasks = self.task_conditions.iter();
-        let updates = self.update_conditions.iter();
-        tasks
-            .map(|(id, condition)| Object::TaskCondition(*id, *condition))
-            .chain(updates.map(|(id, condition)| Object::UpdateCondition(*id, *condition)))
+        let tasks = self.tasks_where(|task| task.condition.is_some());
+        let tasks = tasks.filter_map(|task| Some(Object::TaskCondition(task.id, task.condition?)));
+        let updates = self
+            .services
+            .values()
+            .filter_map(|service| Some(Object::UpdateCondition(service.id, service.condition?)));
+        tasks.chain(updates)
     }
 }

@@ -80,6 +80,7 @@ fn service(version: u64, templates: &[(u64, u64)]) -> Change {
         moving: [].into(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
         spec: Arc::new(ServiceSpec::new("web", spec(*pinned))),
         revision: *newest,
         template: *newest,
@@ -106,6 +107,7 @@ fn task(id: u128, template: u64) -> Change {
         created: ClusterTime::ZERO,
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     }))
 }

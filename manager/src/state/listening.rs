@@ -11,7 +11,7 @@ use skep_proto::spec::{Protocol, ServiceSpec};
 use skep_proto::task::{Slot, Task, TaskCondition, TaskState};
 use skep_proto::time::ClusterTime;
 
-use super::{Serving, State};
+use super::{Serving, State, task_condition};
 
 /// A node that can check ports has reported on them by then.
 const REPORTED_WITHIN: Duration = Duration::from_secs(2);
@@ -41,17 +41,6 @@ impl PortWait {
     }
 }
 
-pub(super) fn is_ready(condition: TaskCondition) -> bool {
-    condition.has_listened
-        && !condition.has_closed_ports
-        && !condition.is_stuck
-        && !condition.has_stopped_accepting
-}
-
-fn has_served(condition: &TaskCondition) -> bool {
-    condition.has_listened && !condition.is_stuck && !condition.has_stopped_accepting
-}
-
 /// The ports that remain may be unused ones.
 fn only_removes_ports(old: &ServiceSpec, new: &ServiceSpec) -> bool {
     let [before, after] = [old, new].map(|spec| {
@@ -70,22 +59,10 @@ fn has_networks_of(task: &Task, other: &Task) -> bool {
 }
 
 impl State {
-    pub(crate) fn has_closed_ports(&self, task: &Task) -> bool {
-        self.task_condition(task.id, &task.status).has_closed_ports
-    }
-
-    pub(crate) fn accepts_connections(&self, task: &Task) -> bool {
-        self.task_conditions
-            .get(&task.id)
-            .copied()
-            .is_some_and(is_ready)
-    }
-
     /// When a task was running and, if it has done so yet, listening on a published port.
     pub(crate) fn ready_since(&self, task: &Task) -> Option<ClusterTime> {
         let running = self.times(task.id).running?;
-        let condition = self.task_conditions.get(&task.id);
-        condition
+        task.condition
             .and_then(|condition| condition.listened_at)
             .max(Some(running))
     }
@@ -93,8 +70,7 @@ impl State {
     /// Returns the newest task of a slot that has served its published ports.
     pub(crate) fn last_listener(&self, service: &Service, slot: Slot) -> Option<&Arc<Task>> {
         let tasks = self.tasks_in(service.id, slot).filter(|task| {
-            let condition = self.task_conditions.get(&task.id);
-            !service.spec.ports.is_empty() && condition.is_some_and(has_served)
+            !service.spec.ports.is_empty() && task.condition.is_some_and(TaskCondition::has_served)
         });
         tasks.max_by_key(|task| task.created)
     }
@@ -103,7 +79,7 @@ impl State {
         if task.status.state != TaskState::Running || service.spec.ports.is_empty() {
             return None;
         }
-        let condition = self.task_condition(task.id, &task.status);
+        let condition = task_condition(task);
         let ports = match () {
             () if condition.has_closed_ports => PortState::Closed,
             () if condition.is_stuck => PortState::Stuck,
@@ -118,8 +94,8 @@ impl State {
                     .is_none_or(|old| !only_removes_ports(&old.spec, &service.spec))
         });
         let starts_quickly = earlier
-            .filter_map(|other| self.task_conditions.get(&other.id))
-            .filter(|old| has_served(old))
+            .filter_map(|other| other.condition)
+            .filter(|old| old.has_served())
             .map(|old| old.has_listened_soon)
             .min()?;
         let limit = match ports {
@@ -140,17 +116,11 @@ impl State {
             .is_some_and(|wait| wait.ports == PortState::Closed)
     }
 
-    pub(crate) fn has_stopped_accepting(&self, task: &Task) -> bool {
-        self.task_conditions
-            .get(&task.id)
-            .is_some_and(|condition| condition.has_stopped_accepting)
-    }
-
     /// Whether another task can take the connections that a task no longer serves.
     pub(super) fn is_covered_by_replica(&self, task: &Task) -> bool {
-        self.has_stopped_accepting(task)
+        task.has_stopped_accepting()
             && self.tasks_of(task.service).any(|other| {
-                !self.has_stopped_accepting(other)
+                !other.has_stopped_accepting()
                     && self.serving(other) == Serving::Yes
                     && has_networks_of(other, task)
             })
@@ -168,10 +138,10 @@ impl State {
         };
         self.service(task.service)
             .is_some_and(|service| publishes(service))
-            && !self.accepts_connections(task)
+            && !task.accepts_connections()
             && self.tasks_in(task.service, task.slot).any(|other| {
                 other.created < task.created
-                    && self.accepts_connections(other)
+                    && other.accepts_connections()
                     && self.serving(other) == Serving::Yes
                     && has_networks_of(other, task)
             })

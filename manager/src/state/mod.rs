@@ -66,13 +66,14 @@ use skep_proto::node::Node;
 use skep_proto::resources::Resources;
 use skep_proto::service::Service;
 use skep_proto::spec::{Protocol, PublishMode};
-use skep_proto::task::{Slot, TaskCondition};
+use skep_proto::task::Slot;
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
 
 pub use affected::AffectedNodes;
 pub use backups::BackupChange;
 pub use change::{Change, Entry};
+pub(crate) use conditions::{task_condition, update_condition};
 pub use drills::CapacityDrill;
 pub(crate) use drills::DRILLS_KEPT;
 pub use encryption::EncryptionSetting;
@@ -92,7 +93,6 @@ pub use patch::ServicePatch;
 pub(crate) use problem::{Problem, ProblemKey, Severity};
 pub(crate) use routes::Expiry;
 pub use routes::{Certificate, Issued, Published, RecordOwner, RouteOperation};
-pub use sentences::UpdateCondition;
 pub use serving::NodeCondition;
 pub(crate) use serving::{Cause, Impairment, Serving};
 pub use slot_volumes::VolumeUser;
@@ -155,11 +155,9 @@ pub struct State {
     marks: OrdMap<Mark, u64>,
     /// The silent nodes whose containers answer their peers, with the time since when.
     serving: OrdMap<NodeId, ClusterTime>,
-    /// Only the nodes against which there is evidence.
+    /// Only the nodes against which there is evidence. Each pass of the leader reads them all.
     conditions: OrdMap<NodeId, Arc<NodeCondition>>,
-    task_conditions: OrdMap<TaskId, TaskCondition>,
     leases: OrdMap<TaskId, Arc<[NodeId]>>,
-    update_conditions: OrdMap<ServiceId, UpdateCondition>,
     encryption: EncryptionSetting,
     volumes: volumes::VolumeTables,
     jobs: jobs::JobTables,
@@ -194,7 +192,7 @@ struct Index {
     leaving: OrdSet<(ServiceId, Slot, TaskId)>,
     /// Tasks that should run, and are a restart. The record of a slot's restarts does not follow a task to another slot.
     restarted: OrdSet<(ServiceId, Slot, TaskId)>,
-    /// Tasks with [`TaskCondition::is_stray`].
+    /// Tasks with [`skep_proto::task::TaskCondition::is_stray`].
     strays: OrdSet<TaskId>,
     by_node: OrdSet<(NodeId, TaskId)>,
     by_network: OrdSet<(NetworkId, ServiceId)>,

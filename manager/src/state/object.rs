@@ -15,7 +15,7 @@ use skep_proto::ids::{NetworkId, NodeId, RequestId, ServiceId, TaskId, TokenId};
 use skep_proto::image::Image;
 use skep_proto::network::Network;
 use skep_proto::node::Node;
-use skep_proto::service::Service;
+use skep_proto::service::{Service, UpdateCondition};
 use skep_proto::task::{Slot, Task, TaskCondition};
 use skep_proto::time::ClusterTime;
 use skep_proto::token::StoredToken;
@@ -23,8 +23,7 @@ use skep_proto::token::StoredToken;
 use super::volumes::{Volume, VolumeSettings};
 use super::{
     AppliedRequest, BackupChange, CapacityDrill, EncryptionSetting, Job, Mark, NodeCondition,
-    Restarts, RouteOperation, ServicePort, StackChange, State, TaskTimes, Turn, UpdateCondition,
-    WebhookChange,
+    Restarts, RouteOperation, ServicePort, StackChange, State, TaskTimes, Turn, WebhookChange,
 };
 
 /// The state's metadata, apart from its tables.
@@ -238,7 +237,6 @@ impl State {
         state
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each kind of object")]
     fn load(&mut self, object: Object) {
         match object {
             Object::Meta(meta) => self.meta = meta,
@@ -297,16 +295,11 @@ impl State {
             Object::NodeCondition(node, condition) => {
                 self.conditions.insert(node, condition);
             }
-            Object::TaskCondition(id, condition) => {
-                self.index.strays.extend(condition.is_stray.then_some(id));
-                self.task_conditions.insert(id, condition);
-            }
+            Object::TaskCondition(id, condition) => self.put_task_condition(id, condition),
             Object::Lease(id, nodes) => {
                 self.leases.insert(id, nodes);
             }
-            Object::UpdateCondition(id, condition) => {
-                self.update_conditions.insert(id, condition);
-            }
+            Object::UpdateCondition(id, condition) => self.put_update_condition(id, condition),
             Object::CapacityDrill(drill) => self.add_capacity_drill(drill),
             Object::Turn(turn) => self.load_turn(turn),
             Object::Stack(record) => self.load_stack_record(record.0),

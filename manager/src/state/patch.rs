@@ -19,6 +19,7 @@ pub struct ServicePatch {
 
 impl ServicePatch {
     pub(super) fn between(old: Option<&Service>, mut service: Service) -> Self {
+        service.condition = None;
         let (mut kept_revisions, mut kept_templates) = (Vec::new(), Vec::new());
         // A patch of an outdated version is rejected as stale. Keep it small, because a size error would not be
         // retried.

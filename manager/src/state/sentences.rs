@@ -2,7 +2,7 @@
 //!
 //! The wording is a stored format. No other module of the manager searches a message.
 
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{Service, Update, UpdateCondition, UpdateState};
 use skep_proto::task::{CLOSED_PORTS, OUT_OF_MEMORY, PAUSED, TaskCondition, TaskStatus};
 
 /// Ends the reason of a revision that keeps a version which has failed its error rate. A quiet minute must not pass it.
@@ -35,19 +35,4 @@ pub(super) fn task_condition(status: &TaskStatus) -> TaskCondition {
         ended_at_memory_limit: status.error.starts_with(OUT_OF_MEMORY),
         ..Default::default()
     }
-}
-
-/// What an update waits for, or has ended with.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub struct UpdateCondition {
-    /// The target of that update.
-    pub(crate) revision: u64,
-    /// Its version has failed its error rate before, so a quiet minute must not pass it.
-    pub(crate) needs_request: bool,
-    /// It was paused because a task accepts no connection on a route's port, or never responds there.
-    pub(crate) has_closed_port: bool,
-    /// A pull is being repeated.
-    pub(crate) waits_for_image: bool,
-    /// It was completed while most requests of its routes had got no response.
-    pub(crate) has_unserved_requests: bool,
 }

@@ -159,6 +159,7 @@ impl Generator {
             moving: self.list(Self::id).into_iter().collect(),
             rebalance: self.option(Self::rebalance),
             scale_reason: self.text(),
+            condition: None,
         }
     }
 
@@ -225,6 +226,7 @@ impl Generator {
             created: self.time(),
             start_at: self.option(Self::time),
             lease_end: self.option(Self::time),
+            condition: None,
             attachments: self.list(|draw| Attachment {
                 network: draw.id(),
                 address: draw.ipv4(),

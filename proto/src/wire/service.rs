@@ -96,6 +96,7 @@ impl TryFrom<wire::Service> for Service {
                 .collect::<Result<_, _>>()?,
             rebalance: optional(from.rebalance, "rebalance")?,
             scale_reason: from.scale_reason,
+            condition: None,
         })
     }
 }

@@ -42,6 +42,7 @@ impl TryFrom<wire::Task> for Task {
             created: ClusterTime::from_millis(from.created_ms),
             start_at: from.start_at_ms.map(ClusterTime::from_millis),
             lease_end: from.lease_end_ms.map(ClusterTime::from_millis),
+            condition: None,
             attachments: list(from.attachments, "attachments")?,
         })
     }

@@ -72,12 +72,12 @@ impl Draft<'_> {
         let has_failed = state
             .port_wait(service, new)
             .is_some_and(|wait| wait.ports != PortState::Unchecked);
-        if has_failed && state.accepts_connections(old) {
+        if has_failed && old.accepts_connections() {
             return must_overlap
                 || state.tasks_of(service.id).any(|other| {
                     other.id != old.id
                         && state.serving(other) != Serving::No
-                        && state.accepts_connections(other)
+                        && other.accepts_connections()
                 });
         }
         must_overlap

@@ -6,7 +6,7 @@ use skep_proto::time::ClusterTime;
 
 use crate::plan::routes::proxies::LISTEN_ADVICE;
 use crate::state::listening::SLOW_LISTEN_TIMEOUT;
-use crate::state::{Serving, State};
+use crate::state::{Serving, State, task_condition};
 
 /// The published ports of a service, while none of its tasks serves them.
 pub(super) struct Unserved {
@@ -22,7 +22,7 @@ pub(super) fn unserved(state: &State, service: &Service) -> Option<Unserved> {
         .tasks_of(service.id)
         .filter(|task| state.serving(task) != Serving::No)
     {
-        let condition = state.task_condition(task.id, &task.status);
+        let condition = task_condition(task);
         if !(condition.has_closed_ports || condition.is_stuck || condition.has_stopped_accepting) {
             return None;
         }

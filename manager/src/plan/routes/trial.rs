@@ -16,9 +16,9 @@ use super::proxies::{LISTEN_ADVICE, MIN_WAIT, proxy_nodes};
 use super::task_report::Ports;
 use super::{ProxyReport, ProxyReports, is_routed, requested};
 use crate::plan::data;
-use crate::state::State;
 use crate::state::routes::is_route_label;
 use crate::state::sentences::PORT_CLOSED;
+use crate::state::{State, update_condition};
 
 pub(crate) const MONITOR_ADVICE: &str =
     "if the program needs more time, add a health check or raise --update-monitor";
@@ -359,7 +359,7 @@ impl ProxyReports {
         let Some(beyond_monitor) = open_for.checked_sub(update.config.monitor) else {
             return true;
         };
-        if state.update_condition(service).needs_request {
+        if update_condition(service).needs_request {
             let all = self.sum(sampled_tasks(state, service));
             if all.errors >= all.requests || all.exceeds(max_rate.into()) {
                 return true;

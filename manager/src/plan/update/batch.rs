@@ -14,8 +14,8 @@ use crate::plan::draft::Draft;
 use crate::plan::slot_template::{parallelism, previous_template};
 use crate::plan::stop::{Purpose, Refusal};
 use crate::plan::{PullProgress, silent_peers};
-use crate::state::State;
 use crate::state::sentences::WAITING_FOR_IMAGE;
+use crate::state::update_condition;
 
 /// What an update does next.
 #[derive(Default)]
@@ -41,7 +41,7 @@ pub(super) fn choose<'a>(
 ) -> Result<Batch<'a>, String> {
     let (mut guard, max) = (draft.guard(), parallelism(update));
     let mut batch = Batch::default();
-    for tasks in in_turn(&draft.state, service, slots, update) {
+    for tasks in in_turn(service, slots, update) {
         let (has_begun, idle) = (update.replacing.contains(&tasks.slot), tasks.idle());
         let begun = update.replacing.len().saturating_add(batch.pulling.len());
         let has_turn = capacity > 0 && (idle || unproven > 0 && begun < max);
@@ -110,12 +110,7 @@ pub(super) fn choose<'a>(
 
 /// Returns the slots that lack their new task. Those that the last unfinished update has reached come first, so that a
 /// later change is tried in the same slots and costs no more of the version that works.
-fn in_turn<'a>(
-    state: &State,
-    service: &Service,
-    slots: &'a [SlotTasks],
-    update: &Update,
-) -> Vec<&'a SlotTasks> {
+fn in_turn<'a>(service: &Service, slots: &'a [SlotTasks], update: &Update) -> Vec<&'a SlotTasks> {
     let mut due = Vec::from_iter(slots.iter().filter(|it| it.current.is_none()));
     let Some(working) = previous_template(service) else {
         return due;
@@ -128,7 +123,7 @@ fn in_turn<'a>(
 
     // If such a slot has to wait, another one must not take its place in a canary, or get an image that has failed.
     let is_canary = update.canary_of().is_some();
-    if (is_canary || state.update_condition(service).needs_request)
+    if (is_canary || update_condition(service).needs_request)
         && due.first().is_some_and(|slot| on_trial(slot).is_some())
     {
         due.retain(|slot| {
@@ -164,7 +159,7 @@ pub(super) fn watch_pulls(
         }
         message = message.or(error.map(|error| format!("{WAITING_FOR_IMAGE} on {host}{error}")));
     }
-    let mut condition = draft.state.update_condition(service);
+    let mut condition = update_condition(service);
     // The message of a rollback holds its cause.
     if update.state == UpdateState::Updating && (message.is_some() || condition.waits_for_image) {
         condition.waits_for_image = message.is_some();

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use skep_proto::service::{Service, Update, UpdateState};
+use skep_proto::service::{Service, Update, UpdateCondition, UpdateState};
 
 use super::inherit;
-use crate::state::{Change, State, UpdateCondition};
+use crate::state::{Change, State, update_condition};
 
 /// Returns the change of the condition that has to go with a command's change.
 pub(crate) fn condition_after(state: &State, change: &Change) -> Option<Change> {
@@ -27,7 +27,7 @@ pub(crate) fn condition_after(state: &State, change: &Change) -> Option<Change> 
         Some(before) => {
             // A revision that resumes an update has corrected its port.
             let is_retried = before.state == UpdateState::Paused && new.revision == old.revision;
-            state.update_condition(old).needs_request
+            update_condition(old).needs_request
                 || is_retried && inherit::has_failed_rate(state, old)
         }
         None => {

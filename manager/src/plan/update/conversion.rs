@@ -8,7 +8,7 @@ use skep_proto::task::{Task, TaskState};
 
 use super::inherit::same_image;
 use crate::plan::data::{self, writes_data};
-use crate::state::State;
+use crate::state::{State, task_condition};
 
 /// Returns why a service must not return to `target` by itself, if so.
 pub(crate) fn rollback_risk(
@@ -36,7 +36,7 @@ pub(crate) fn interruption_risk(state: &State, service: &Service) -> Option<&'st
     let is_starting = state.tasks_of(service.id).any(|task| {
         task.template == service.template
             && (task.desired, task.status.state) == (TaskState::Running, TaskState::Running)
-            && state.has_closed_ports(task)
+            && task_condition(task).has_closed_ports
             && writes_data(state, task)
     });
     (is_starting && service.undoing().is_none())

@@ -34,6 +34,7 @@ pub(crate) fn new_service(
         moving: BTreeSet::new(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
         spec,
     }
 }

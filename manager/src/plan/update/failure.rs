@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skep_proto::level::Feature;
-use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service, Update, UpdateState};
+use skep_proto::service::{AUTO_ROLLBACK_AUTHOR, Service, Update, UpdateCondition, UpdateState};
 use skep_proto::spec::{FailureAction, RestartCondition};
 use skep_proto::task::{Slot, Task, TaskState};
 use skep_proto::time::ClusterTime;
@@ -18,7 +18,7 @@ use crate::plan::draft::Draft;
 use crate::plan::routes::requested;
 use crate::plan::routes::sites::withdrawal_warnings;
 use crate::plan::routes::trial::Trial;
-use crate::state::{Change, STEADY_AFTER, State, UpdateCondition};
+use crate::state::{Change, STEADY_AFTER, State, update_condition};
 
 /// Crashes that are further apart are unrelated, as in a canary that is held for days.
 const CRASH_WINDOW: Duration = Duration::from_secs(600);
@@ -254,7 +254,7 @@ fn pause(draft: &mut Draft<'_>, service: &Service, update: &mut Update, reason: 
     let condition = UpdateCondition {
         has_closed_port,
         waits_for_image: false,
-        ..draft.state.update_condition(service)
+        ..update_condition(service)
     };
     draft.update_conditions.insert(service.id, condition);
     draft.change(Change::Progressed {

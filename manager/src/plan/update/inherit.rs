@@ -9,7 +9,7 @@ use skep_proto::service::{Service, Update};
 use skep_proto::spec::{ServiceSpec, TaskSpec};
 use skep_proto::task::TaskState;
 
-use crate::state::{State, pins, uses};
+use crate::state::{State, pins, update_condition, uses};
 
 /// Returns the update of `old` if it waits for a job or a promotion, and `new` still has the version that it holds back.
 pub(super) fn held_update<'a>(old: &'a Service, new: &ServiceSpec) -> Option<&'a Update> {
@@ -61,7 +61,7 @@ pub(super) fn has_failed_rate(state: &State, service: &Service) -> bool {
                 && task.start_at.is_none()
         })
     });
-    (has_failed || state.update_condition(service).needs_request) && has_max_rate(&service.spec)
+    (has_failed || update_condition(service).needs_request) && has_max_rate(&service.spec)
 }
 
 fn has_max_rate(spec: &ServiceSpec) -> bool {

@@ -17,7 +17,7 @@ use crate::plan::routes::{requested, trial};
 use crate::plan::{MAX_ENTRY_BYTES, MAX_PASS_OBJECTS, volumes};
 use crate::record::encode_entry;
 use crate::state::routes::is_route_label;
-use crate::state::{ApplyError, Change, Entry, State, needs_vips, sentences};
+use crate::state::{ApplyError, Change, Entry, State, needs_vips, sentences, update_condition};
 
 /// Maximum size in bytes of a service that is rolled back automatically. The rest of the entry is left for its update,
 /// which grows with each slot that it replaces or that fails.
@@ -299,7 +299,7 @@ fn follow_settings(state: &State, old: &Service, new: &mut Service) {
         update.config.order = UpdateOrder::StopFirst;
     }
     if new.spec.labels != old.spec.labels && trial::adds_port(state, &old.spec, &new.spec) {
-        if update.state == UpdateState::Paused && state.update_condition(old).has_closed_port {
+        if update.state == UpdateState::Paused && update_condition(old).has_closed_port {
             // Another port is the correction that the update has waited for.
             update.state = UpdateState::Updating;
             "update in progress".clone_into(&mut update.message);
@@ -529,7 +529,7 @@ pub(crate) fn resumed_in(state: &State, service: &Service, message: String) -> O
     update.message = format!("{}: {}", update.message, sentences::NEEDS_REQUEST);
     let mut history = new.history.iter_mut();
     if let Some(revision) = history.find(|revision| revision.number == update.to)
-        && !state.update_condition(service).needs_request
+        && !update_condition(service).needs_request
     {
         add_note(&mut revision.why, sentences::NEEDS_REQUEST);
     }

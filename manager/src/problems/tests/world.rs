@@ -123,6 +123,12 @@ impl World {
             self.largest_entry = self.largest_entry.max(bytes.len());
             let mut sorted = entry.clone();
             sorted.changes.sort_by_key(Change::applies_last);
+            // A service that is put does not carry its condition.
+            for change in &mut sorted.changes {
+                if let Change::PutService(service) = change {
+                    Arc::make_mut(service).condition = None;
+                }
+            }
             assert_eq!(decode_entry(&bytes).unwrap(), sorted);
         }
         self.state.apply(self.state.applied() + 1, &entry)

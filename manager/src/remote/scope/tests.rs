@@ -49,6 +49,7 @@ fn service(id: ServiceId, history: &[ServiceSpec]) -> Change {
         moving: [].into(),
         rebalance: None,
         scale_reason: String::new(),
+        condition: None,
         revision,
         template: revision,
         templates: BTreeMap::from([(revision, Arc::new(spec.task.clone()))]),
@@ -83,6 +84,7 @@ fn task(id: u128, service: ServiceId, template: u64) -> Change {
         created: ClusterTime::ZERO,
         start_at: None,
         lease_end: None,
+        condition: None,
         attachments: Vec::new(),
     }))
 }

@@ -24,6 +24,7 @@ impl State {
         self.check_service(&new, old.as_deref())?;
         self.mark(Mark::Service(new.id));
         new.version = self.meta.index;
+        new.condition = old.as_ref().and_then(|old| old.condition);
         let touched = affected_networks(old.as_deref(), &new);
         let ports_changed = old
             .as_ref()
@@ -214,7 +215,6 @@ impl State {
         }
         self.note_left_volumes(&service, None);
         self.index_service(id, None);
-        self.update_conditions.remove(&id);
         self.forget_lost_users();
         let failed: Vec<_> = self
             .failures

@@ -322,7 +322,6 @@ impl State {
             });
         }
         self.index_task(id, None);
-        self.task_conditions.remove(&id);
         self.leases.remove(&id);
         self.index.strays.remove(&id);
         self.touch_endpoints(Some(&old), None);
@@ -370,6 +369,7 @@ impl State {
 
     fn write_task(&mut self, old: Option<&Task>, mut task: Task, times: TaskTimes) {
         task.version = self.meta.index;
+        task.condition = self.task(task.id).and_then(|stored| stored.condition);
         self.mark(Mark::Slot(task.service, task.slot));
         let task = Arc::new(task);
         self.touch_endpoints(old, Some(&task));

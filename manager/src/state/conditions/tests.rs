@@ -41,7 +41,7 @@ fn a_problem_follows_the_condition_of_a_task_and_not_its_message() {
         let record = world.state.store_task_condition(task, &status, condition);
 
         let restored = commit(&mut world, Change::Observed { task, status }, record);
-        assert_eq!(restored.task_conditions.get(&task), Some(&condition));
+        assert_eq!(restored.task(task).unwrap().condition, Some(condition));
         world.run(30);
         assert_eq!(
             world.names().contains(&"container-paused"),
@@ -63,18 +63,14 @@ fn a_reason_that_quotes_a_sentence_sets_no_condition() {
         author,
     );
     assert!(
-        world.state.update_condition(&new).needs_request,
+        update_condition(&new).needs_request,
         "as an earlier release has stored it"
     );
 
     let change = Change::PutService(Arc::new(new));
     let record = plan::condition_after(&world.state, &change);
     let restored = commit(&mut world, change, record);
-    assert!(
-        !restored
-            .update_condition(&world.service("web"))
-            .needs_request
-    );
+    assert!(!update_condition(restored.service_named("web").unwrap()).needs_request);
 }
 
 #[test]
@@ -85,19 +81,15 @@ fn a_condition_is_dropped_with_its_change_and_ends_with_its_update() {
     let current = world.service("web");
     let condition = UpdateCondition {
         needs_request: true,
-        ..world.state.update_condition(&current)
+        ..update_condition(&current)
     };
 
     for (service, is_stored) in [(stale, false), (current.clone(), true)] {
         let record = world.state.store_update_condition(&current, condition);
         let restored = commit(&mut world, Change::PutService(service), record);
-        assert_eq!(restored.update_condition(&current).needs_request, is_stored);
+        let stored = restored.service(current.id).unwrap();
+        assert_eq!(update_condition(stored).needs_request, is_stored);
     }
     world.set_image("web", "works-too");
-    assert!(
-        !world
-            .state
-            .update_condition(&world.service("web"))
-            .needs_request
-    );
+    assert!(!update_condition(&world.service("web")).needs_request);
 }

@@ -23,12 +23,13 @@ impl State {
         let running = self
             .task(id)
             .filter(|task| task.status.state == TaskState::Running);
-        let Some(slot) = running.map(|task| Mark::Slot(task.service, task.slot)) else {
+        let Some(task) = running.cloned() else {
             return self.shut_down(id);
         };
-        self.task_conditions.entry(id).or_default().is_stray = true;
-        self.index.strays.insert(id);
-        self.mark(slot);
+        let mut condition = task.condition.unwrap_or_default();
+        condition.is_stray = true;
+        self.put_task_condition(id, condition);
+        self.mark(Mark::Slot(task.service, task.slot));
     }
 }
 

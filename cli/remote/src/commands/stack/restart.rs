@@ -102,6 +102,7 @@ mod tests {
                 created: ClusterTime::from_millis(number.into()),
                 start_at: None,
                 lease_end: None,
+                condition: None,
                 attachments: Vec::new(),
             });
             assert_eq!(
