@@ -51,7 +51,7 @@ pub async fn read(
     mut chunks: Streaming<wire::RestoreChunk>,
 ) -> Result<Backup, Status> {
     let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let reading = tokio::task::spawn_blocking(move || {
+    let reading = skep_runtime::blocking::spawn(move || {
         Backup::read(&mut ChunkReader {
             receiver,
             rest: first,

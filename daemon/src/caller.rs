@@ -74,7 +74,7 @@ impl Caller {
         if let Some(known) = self.name.get() {
             return known.clone();
         }
-        let looked_up = tokio::task::spawn_blocking(move || self.look_up());
+        let looked_up = skep_runtime::blocking::spawn(move || self.look_up());
         looked_up.await.ok().flatten()
     }
 

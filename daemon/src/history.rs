@@ -66,7 +66,7 @@ impl HistoryService {
         let mut sampler = Sampler::default();
         for count in 1.. {
             let routes = crate::proxy::metrics(&exec_root).await;
-            let containers = table.all();
+            let containers = table.tasks();
             let service = self.clone();
             let sampled = spawn_blocking(move || {
                 let points = sampler.sample(&containers, routes.as_deref());

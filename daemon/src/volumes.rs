@@ -34,7 +34,7 @@ impl VolumesService {
         work: impl FnOnce(&Volumes) -> Result<T, VolumeError> + Send + 'static,
     ) -> Result<T, Status> {
         let volumes = self.node.volumes().clone();
-        let done = tokio::task::spawn_blocking(move || work(&volumes)).await;
+        let done = skep_runtime::blocking::spawn(move || work(&volumes)).await;
         let done = done.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
         done.map_err(refused)
     }

@@ -164,7 +164,7 @@ impl Backups {
         if fs::rename(directory, &gone).is_ok() {
             paths.push(gone);
             let removal = move || skep_fs::cleanup::start(paths, tree::remove);
-            drop(tokio::task::spawn_blocking(removal));
+            drop(skep_runtime::blocking::spawn(removal));
         }
     }
 
@@ -336,7 +336,7 @@ impl Backups {
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, BackupError> + Send + 'static,
 ) -> Result<T, BackupError> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = skep_runtime::blocking::spawn(work).await;
     done.map_err(|error| BackupError::Failed(format!("the step was interrupted: {error}")))?
 }
 

@@ -1,15 +1,19 @@
 //! Containers on this node: their images, and their life cycle from creation to removal.
 //!
 //! The owner of a container describes it in a [`ContainerRequest`] and controls it through
-//! [`container::ContainerManager`]. This layer knows nothing of services, assignments or managers, and imports nothing
-//! from the agent.
+//! [`container::ContainerManager`]. All of them are in one [`table::Containers`]. This layer knows nothing of services,
+//! assignments or managers, and imports nothing from the agent.
 
 pub mod container;
+pub(crate) mod entry;
+pub(crate) mod error;
 mod forward;
 pub mod health;
 mod inject;
+pub(crate) mod labels;
 pub(crate) mod log_archive;
 mod pull;
+pub(crate) mod record;
 pub(crate) mod request;
 pub mod table;
 mod userns;
@@ -22,6 +26,7 @@ use skep_proto::file::{Content, FileKind};
 use skep_proto::ids::TaskId;
 use skep_proto::time::WallTime;
 
+pub use entry::Owner;
 pub use forward::sender::LogSender;
 pub use request::{ContainerRequest, Joined};
 pub use userns::UserRemap;

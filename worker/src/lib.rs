@@ -27,7 +27,7 @@ pub use cluster::info::{ClusterInfo, REMOVED};
 pub use cluster::network::NodeNetwork;
 pub use cluster::{dial, identity, images as cluster_images};
 pub use containers::table::Counts;
-pub use containers::{LogSender, UserRemap, api_socket};
+pub use containers::{LogSender, Owner, UserRemap, api_socket};
 pub use node::{features, metrics, resources};
 pub use rpc::streams;
 pub use skep_image::unpack::{UNPACK_SUBCOMMAND, unpack_main};

@@ -13,7 +13,6 @@ mod control;
 mod create;
 mod damaged;
 mod debug;
-mod entry;
 mod events;
 mod files;
 mod handle;
@@ -24,7 +23,6 @@ mod network;
 mod overlays;
 mod record;
 mod recover;
-mod registry;
 mod reserve;
 mod run;
 mod settings;
@@ -42,30 +40,26 @@ use skep_netd::{LinuxKernel, Netd};
 use skep_proto::error::with_causes;
 use skep_proto::ids::TaskId;
 use skep_proto::image::Digest;
-use skep_proto::validate::Invalid;
 use skep_runtime::runtime::Container;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use crate::cluster::network::NodeNetwork;
 use crate::cluster::peers::Peers;
-use crate::containers::ExecError;
 use crate::containers::container::ContainerManager;
+use crate::containers::entry::{Entry, Owner, Phase, Status};
+use crate::containers::error::Error;
 use crate::containers::health::log::{HealthLog, HealthRecord};
-use crate::containers::table::{Containers, Counts, NotFound};
+use crate::containers::table::Containers;
 use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use debug::DebugContainer;
-pub(crate) use entry::{Entry, Phase, Status};
 pub(crate) use events::now_ns;
 pub(crate) use handle::{Access, AttachTarget, Handle};
-use registry::Registry;
-pub(crate) use registry::{Found, TaskSources};
+pub(crate) use tasks::TaskSources;
 
 /// The directory of standalone containers in the data root and in the exec root.
 const DIRECTORY: &str = "standalone";
-/// The exit code of a container that did not start for another reason than its command.
-const NOT_STARTED: i32 = 125;
 /// The directory of their logs, below the data root.
 pub const LOGS: &str = "standalone/logs";
 
@@ -90,47 +84,6 @@ pub struct Config {
     pub find_image: fn(&Store, &str) -> Option<Digest>,
 }
 
-/// A failed operation on a standalone container.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum Error {
-    #[error(transparent)]
-    NotFound(#[from] NotFound),
-    #[error("No such image: {0}")]
-    NoImage(String),
-    #[error(transparent)]
-    Invalid(#[from] Invalid),
-    /// The state of a container forbids it.
-    #[error("{0}")]
-    Conflict(String),
-    #[error(transparent)]
-    Failed(#[from] ExecError),
-}
-
-impl Error {
-    fn failed(error: impl std::error::Error) -> Self {
-        Self::Failed(ExecError::from_chain(&error))
-    }
-
-    fn owned_by_task(reference: &str) -> Self {
-        Self::Conflict(format!(
-            "container {reference} belongs to a task; change its service instead"
-        ))
-    }
-
-    fn shutting_down() -> Self {
-        Self::Failed(ExecError::new("the daemon is shutting down"))
-    }
-
-    /// Docker's exit code for a container that this error kept from starting.
-    pub(crate) fn exit_code(&self) -> i32 {
-        match self {
-            Self::Failed(error) => error.exit_code(),
-            _ => None,
-        }
-        .unwrap_or(NOT_STARTED)
-    }
-}
-
 /// The standalone containers of this node; clones share the same state.
 #[derive(Clone)]
 pub struct Standalone {
@@ -142,7 +95,9 @@ pub struct Standalone {
 /// What exists before the engine is open.
 struct Shared {
     config: Config,
-    registry: Registry,
+    table: Containers,
+    /// Absent while the node has no worker.
+    task_sources: Mutex<Option<TaskSources>>,
     bridges: Mutex<bridge_table::BridgeTable>,
     healths: HealthLog,
     events: tokio::sync::watch::Sender<events::EventLog>,
@@ -180,7 +135,8 @@ impl Standalone {
             let was_used = config.data_root.join(DIRECTORY).exists();
             let shared = Shared {
                 config,
-                registry: Registry::default(),
+                table: Containers::default(),
+                task_sources: Mutex::default(),
                 bridges: Mutex::default(),
                 healths: HealthLog::default(),
                 events: tokio::sync::watch::Sender::default(),
@@ -191,6 +147,7 @@ impl Standalone {
                 shared: Arc::new(shared),
                 engine: Arc::default(),
             };
+            standalone.observe_table();
             if was_used && let Err(error) = standalone.engine().await {
                 tracing::error!(%error, "cannot recover the standalone containers; they keep running");
             }
@@ -233,39 +190,23 @@ impl Standalone {
         self.all().iter().filter_map(|it| it.run()).collect()
     }
 
-    /// Adds these containers to `counts`. It reads cgroup files, so call it on a blocking thread.
-    pub fn count(&self, counts: &mut Counts) {
-        for entry in self.all() {
-            match entry.run() {
-                None => counts.stopped += 1,
-                Some(run) if run.group().is_frozen() => counts.paused += 1,
-                Some(_) => counts.running += 1,
-            }
-        }
-    }
-
     /// Describes each container and bridge whose record is damaged, with the way to repair or remove it.
     pub fn damage(&self) -> Vec<String> {
         let bridges = self.shared.bridges.lock().damage.clone();
         self.all()
             .iter()
-            .filter_map(|it| it.damage.clone())
+            .filter_map(|it| it.damage().cloned())
             .chain(bridges)
             .collect()
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
-        self.shared.registry.of_users()
+        self.shared.of_users()
     }
 
-    /// Returns the runs of the containers that are running, and the containers of the node's tasks.
-    pub(crate) fn with_tasks(&self) -> Vec<Container> {
-        let tasks = self.shared.registry.tasks.lock().clone();
-        [self.running(), tasks.all_with_hidden()].concat()
-    }
-
-    pub(crate) fn set_tasks(&self, tasks: Containers) {
-        *self.shared.registry.tasks.lock() = tasks;
+    /// Returns the table of the node's containers. A worker adds those of its tasks to it.
+    pub fn containers(&self) -> &Containers {
+        &self.shared.table
     }
 
     pub(crate) fn config(&self) -> &Config {
@@ -276,17 +217,12 @@ impl Standalone {
         self.shared.healths.of(id)
     }
 
-    /// Finds a standalone container or a task's.
-    pub(crate) fn find(&self, reference: &str) -> Result<Found, NotFound> {
-        self.shared.registry.find(reference)
-    }
-
     async fn engine(&self) -> Result<Arc<StandaloneRunner>, Error> {
         let open = || StandaloneRunner::open(Arc::clone(&self.shared));
         self.engine.get_or_try_init(open).await.cloned()
     }
 
-    /// Runs an operation to its end, even if the caller is dropped.
+    /// Runs an operation of the engine to its end, even if the caller is dropped.
     pub(crate) async fn perform<T, F>(
         &self,
         operation: impl FnOnce(Arc<StandaloneRunner>) -> F + Send + 'static,
@@ -296,11 +232,28 @@ impl Standalone {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let standalone = self.clone();
-        // Boxed, so that operations with the same result share one instance of the task.
-        let work: BoxFuture<'static, _> =
-            Box::pin(async move { operation(standalone.engine().await?).await });
-        let done = tokio::spawn(work);
-        done.await.unwrap_or_else(|error| Err(Error::failed(error)))
+        to_its_end(async move { operation(standalone.engine().await?).await }).await
+    }
+}
+
+/// Runs `work` to its end, even if the caller is dropped.
+async fn to_its_end<T: Send + 'static>(
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    // Boxed, so that operations with the same result share one instance of the task.
+    let work: BoxFuture<'static, _> = Box::pin(work);
+    let done = tokio::spawn(work).await;
+    done.unwrap_or_else(|error| Err(Error::failed(error)))
+}
+
+impl Shared {
+    fn of_users(&self) -> Vec<Arc<Entry>> {
+        self.table.listed(Some(Owner::User))
+    }
+
+    /// Returns the container with this standalone ID, unless it is removed.
+    fn of_user(&self, id: TaskId) -> Option<Arc<Entry>> {
+        self.table.get(id).filter(|entry| entry.is_recorded())
     }
 }
 
@@ -313,8 +266,17 @@ impl Config {
         self.log_directory(id).join("log")
     }
 
+    /// Returns where the records of an owner's containers are.
+    fn records(&self, owner: Owner) -> record::Records {
+        let directory = match owner {
+            Owner::Task => "tasks",
+            Owner::User => "records",
+        };
+        record::Records(self.data_root.join(DIRECTORY).join(directory))
+    }
+
     /// Opens a container layer with directories of its own, which the agent's recovery does not read. Blocks.
-    fn open_exec(&self) -> Result<ContainerManager<Peers>, Error> {
+    fn open_exec(&self, table: Containers) -> Result<ContainerManager<Peers>, Error> {
         use skep_runtime::runtime::{Runtime, RuntimePaths};
         let root = self.data_root.join(DIRECTORY);
         let runtime = Runtime::open(RuntimePaths {
@@ -330,6 +292,7 @@ impl Config {
             runtime.map_err(Error::failed)?,
             root.join("files"),
             self.volumes.clone(),
+            table,
         )?
         .with_remap(self.remap))
     }

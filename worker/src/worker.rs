@@ -90,6 +90,8 @@ pub struct Config {
     pub registries: Registries,
     /// This node's volumes, already open, since they exist without a cluster.
     pub volumes: Volumes,
+    /// The table of this node's containers, which also has the standalone ones.
+    pub containers: table::Containers,
     /// Restarts the daemon, for a drill.
     pub again: RestartFn,
     /// Managers keep another machine with this node's identity, so no session is requested.
@@ -167,7 +169,8 @@ impl Worker {
         let addressing = watch::Sender::new(config.address);
         let (info, updates) = watch::channel(initial_info(&config, &managers));
         let disk_maintenance = disk_maintenance::run(&config, &store, &outbox, &seen, &exec);
-        let streams = StreamServer::new(exec.shared(), updates.clone(), sources(&config, &agent));
+        let sources = sources(&config, &agent);
+        let streams = StreamServer::new(exec.table().clone(), updates.clone(), sources);
         let transfer = TransferServer::new(
             config.volumes,
             Arc::clone(&outbox),
@@ -357,7 +360,7 @@ impl Worker {
         let managers = self.network.0.pinned(!held.is_empty()).await;
         self.session.abort();
         self.drills.stop().await;
-        let containers = self.containers().all();
+        let containers = self.containers().tasks();
         let longest = containers.iter().map(|it| self.grace_of(it)).max();
         let timeout = LEAVE_TIMEOUT.saturating_add(longest.unwrap_or_default());
         if !self.agent.give_up(timeout).await {
@@ -365,6 +368,7 @@ impl Worker {
         }
         managers.release(held).await;
         self.agent.stop().await;
+        self.containers().forget_tasks();
         let Self {
             agent,
             drills,
@@ -462,9 +466,19 @@ fn open_exec(config: &Config, store: Store, peers: Peers) -> Result<Containers, 
         cgroup_parent: config.cgroup_parent.clone(),
     })?;
     let (registries, volumes) = (config.registries.clone(), config.volumes.clone());
-    let exec = ContainerManager::open(store, peers, registries, runtime, files(config), volumes)?;
-    exec.shared()
-        .open_archive(config.data_root.join(log_archive::DIRECTORY));
+    let table = config.containers.clone();
+    // Those of an earlier worker of this daemon may be gone. Recovery finds the others again.
+    table.forget_tasks();
+    table.open_archive(config.data_root.join(log_archive::DIRECTORY));
+    let exec = ContainerManager::open(
+        store,
+        peers,
+        registries,
+        runtime,
+        files(config),
+        volumes,
+        table,
+    )?;
     Ok(exec.with_remap(config.remap))
 }
 
@@ -480,7 +494,7 @@ async fn off_runtime<T: Send + 'static>(
 ) -> Result<T, WorkerError> {
     // Boxed, so that callers with the same result share one instance of the task.
     let work: Box<dyn FnOnce() -> Result<T, WorkerError> + Send> = Box::new(work);
-    tokio::task::spawn_blocking(work)
+    skep_runtime::blocking::spawn(work)
         .await
         .unwrap_or(Err(WorkerError::Ending))
 }

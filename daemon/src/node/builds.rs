@@ -180,7 +180,7 @@ impl NodeImages {
     async fn lease(&self, digest: Digest) -> bool {
         let store = self.leased.clone();
         // It fails only while the daemon stops.
-        drop(tokio::task::spawn_blocking(move || store.add_to_lease(digest)).await);
+        drop(skep_runtime::blocking::spawn(move || store.add_to_lease(digest)).await);
         self.leased.image(&digest).is_some()
     }
 }
@@ -211,7 +211,7 @@ impl BaseImages for NodeImages {
             let store = self.node.store();
             if familiar(name) == BUILT_IN && !name.contains('@') && platform.is_own() {
                 let store = store.clone();
-                let built_in = tokio::task::spawn_blocking(move || store.built_in()).await;
+                let built_in = skep_runtime::blocking::spawn(move || store.built_in()).await;
                 let built_in = built_in.map_err(|error| error.to_string())?;
                 return Ok(built_in.map_err(|error| error.to_string())?.digest);
             }
@@ -231,7 +231,7 @@ impl BaseImages for NodeImages {
             if !pull && reference.digest.is_none() {
                 let (store, name) = (store.clone(), familiar(name));
                 let damage =
-                    tokio::task::spawn_blocking(move || store.damage_of_local(&name)).await;
+                    skep_runtime::blocking::spawn(move || store.damage_of_local(&name)).await;
                 damage
                     .map_err(|error| error.to_string())?
                     .map_or(Ok(()), Err)?;
@@ -334,7 +334,7 @@ impl Builds for BuildsService {
             self.builder()?.clone(),
             before.unwrap_or_else(SystemTime::now),
         );
-        let pruned = tokio::task::spawn_blocking(move || builder.prune(all, before)).await;
+        let pruned = skep_runtime::blocking::spawn(move || builder.prune(all, before)).await;
         let pruned = pruned.map_err(io::Error::other).flatten();
         let reclaimed = pruned.map_err(|error| Status::failed_precondition(error.to_string()))?;
         Ok(Response::new(wire::PruneBuildsAnswer { reclaimed }))

@@ -9,6 +9,7 @@ use skep_proto::host_problem::HostProblem;
 use skep_proto::node::NodeState;
 use skep_proto::service::Service;
 use skep_proto::time::WallTime;
+use skep_worker::Owner;
 
 use super::state::{Node, Phase};
 
@@ -86,7 +87,9 @@ impl Node {
             unlabelled(connected),
         );
         let containers = worker.containers();
-        if let Ok(counts) = tokio::task::spawn_blocking(move || containers.counts()).await {
+        if let Ok(counts) =
+            skep_runtime::blocking::spawn(move || containers.counts(Some(Owner::Task))).await
+        {
             let of = |word: &str, count: u32| (vec![("state", word.to_owned())], number(count));
             let lines = vec![
                 of("running", counts.running),

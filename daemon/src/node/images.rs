@@ -119,7 +119,7 @@ impl Node {
         act: impl FnOnce(&Store) -> Result<T, E> + Send + 'static,
     ) -> anyhow::Result<T> {
         let store = self.store.clone();
-        Ok(tokio::task::spawn_blocking(move || act(&store)).await??)
+        Ok(skep_runtime::blocking::spawn(move || act(&store)).await??)
     }
 
     /// Keeps an image, which need not be stored yet, from being pruned until the result is dropped.

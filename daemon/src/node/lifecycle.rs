@@ -254,6 +254,7 @@ impl Node {
             worn: roots,
             registries: self.registries.clone(),
             volumes: self.volumes.clone(),
+            containers: self.standalone.containers().clone(),
             again: Arc::new(reexec::reexec),
             aside: self.is_aside(),
         }

@@ -11,7 +11,7 @@ use skep_worker::Counts;
 use skep_worker::features::{self, Presence};
 use skep_worker::resources;
 use skep_worker::volumes::Volumes;
-use skep_worker::{REMOVED, Worker, standalone};
+use skep_worker::{REMOVED, standalone};
 
 use super::state::{Active, LOCKED, Node, Phase, known_managers};
 use crate::membership::Membership;
@@ -69,7 +69,7 @@ impl Node {
     pub async fn describe(&self) -> anyhow::Result<wire::DescribeAnswer> {
         let described = resources::describe(&self.config.labels);
         let memory = described.usable_memory();
-        let looked = tokio::task::spawn_blocking(|| {
+        let looked = skep_runtime::blocking::spawn(|| {
             let features = features::features().into_iter();
             let features = features.map(|feature| wire::Feature {
                 name: feature.name.to_owned(),
@@ -88,7 +88,7 @@ impl Node {
         let ((cgroups, controllers), features) = looked.await?;
         let (volumes, labels) = (self.volumes.clone(), self.config.labels.clone());
         let labels =
-            tokio::task::spawn_blocking(move || volumes.with_plugin_labels(&labels)).await?;
+            skep_runtime::blocking::spawn(move || volumes.with_plugin_labels(&labels)).await?;
         let counts = self.counts().await?;
         let kernel = described.labels.get(resources::KERNEL);
         Ok(wire::DescribeAnswer {
@@ -114,7 +114,7 @@ impl Node {
     /// Describes the damaged images.
     pub(crate) async fn image_damage(&self) -> Vec<String> {
         let store = self.store.clone();
-        tokio::task::spawn_blocking(move || store.damage())
+        skep_runtime::blocking::spawn(move || store.damage())
             .await
             .unwrap_or_default()
     }
@@ -122,7 +122,7 @@ impl Node {
     /// Describes the damaged standalone containers, images and volumes.
     pub(crate) async fn damage(&self) -> Vec<String> {
         let volumes = self.volumes.clone();
-        let volumes = tokio::task::spawn_blocking(move || volumes.damage()).await;
+        let volumes = skep_runtime::blocking::spawn(move || volumes.damage()).await;
         [
             self.standalone.damage(),
             self.image_damage().await,
@@ -139,7 +139,7 @@ impl Node {
         let mut running = match self.phase.lock().await.worker() {
             None => BTreeSet::new(),
             Some(worker) => {
-                let all = worker.containers().all().into_iter();
+                let all = worker.containers().tasks().into_iter();
                 let running = all.filter(|one| one.ended().is_none());
                 running.map(|one| one.id().to_owned()).collect()
             }
@@ -152,12 +152,13 @@ impl Node {
         );
         let images = self.disk_use().await?;
         let (root, volumes) = (self.config.data_root.clone(), self.volumes.clone());
-        let walked = tokio::task::spawn_blocking(move || {
+        let walked = skep_runtime::blocking::spawn(move || {
             anyhow::Ok((containers(&root, &running), sizes_of(&volumes)?))
         });
         let ((containers, container_bytes), (volumes, volume_bytes)) = walked.await??;
         let (store, paths) = (self.store.clone(), crate::node::builds::paths(&self.config));
-        let cache = tokio::task::spawn_blocking(move || crate::node::builds::cache(&store, &paths));
+        let cache =
+            skep_runtime::blocking::spawn(move || crate::node::builds::cache(&store, &paths));
         let (build_cache, build_cache_entries) = cache.await?;
         let number = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         Ok(wire::StoredAnswer {
@@ -178,13 +179,8 @@ impl Node {
 
     /// Counts this node's containers by state.
     async fn counts(&self) -> anyhow::Result<Counts> {
-        let tasks = self.phase.lock().await.worker().map(Worker::containers);
-        let standalone = self.standalone.clone();
-        let counted = tokio::task::spawn_blocking(move || {
-            let mut counts = tasks.unwrap_or_default().counts();
-            standalone.count(&mut counts);
-            counts
-        });
+        let containers = self.standalone.containers().clone();
+        let counted = skep_runtime::blocking::spawn(move || containers.counts(None));
         Ok(counted.await?)
     }
 }

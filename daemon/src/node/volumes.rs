@@ -63,7 +63,7 @@ impl Node {
     pub async fn report_volumes(&self, added: Option<String>) {
         let volumes = self.volumes.clone();
         let list = move || added.map_or_else(|| volumes.names(), |name| volumes.names_after(&name));
-        let names = tokio::task::spawn_blocking(list).await;
+        let names = skep_runtime::blocking::spawn(list).await;
         let Ok(Ok(names)) = names else {
             tracing::warn!("cannot list this node's volumes");
             return;

@@ -133,7 +133,7 @@ async fn deliver(
             }
             sender.lock().send(lines, &stop)
         };
-        tokio::task::spawn_blocking(send).await??;
+        skep_runtime::blocking::spawn(send).await??;
     }
     if page.lost > 0 {
         tracing::warn!(

@@ -39,9 +39,34 @@ pub fn use_own_threads() -> std::io::Result<()> {
 type Work = Box<dyn FnOnce() -> Output + Send>;
 struct Output(Box<dyn std::any::Any + Send>);
 
-fn spawn(work: Work) -> JoinHandle<Output> {
+impl Output {
+    fn boxed<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Work {
+        Box::new(move || Self(Box::new(work())))
+    }
+
+    fn value<T: 'static>(self) -> T {
+        match self.0.downcast() {
+            Ok(value) => *value,
+            Err(_) => unreachable!("each caller asks for the type that its work returns"),
+        }
+    }
+}
+
+/// [`tokio::task::spawn_blocking`] without a task type for each caller. The work starts at once, and waits for no turn.
+pub fn spawn<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> {
+    let running = spawn_shared(Output::boxed(work));
+    async { running.await.map(Output::value) }
+}
+
+fn spawn_shared(work: Work) -> JoinHandle<Output> {
+    tokio::task::spawn_blocking(work)
+}
+
+fn spawn_step(work: Work) -> JoinHandle<Output> {
     let Some((pool, thread)) = POOL.get().zip(THREADS.try_acquire().ok()) else {
-        return tokio::task::spawn_blocking(work);
+        return spawn_shared(work);
     };
     let runtime = Handle::current();
     pool.spawn_blocking(move || {
@@ -57,16 +82,12 @@ fn spawn(work: Work) -> JoinHandle<Output> {
 pub async fn run<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
-    let output = run_boxed(Box::new(move || Output(Box::new(work())))).await?;
-    match output.0.downcast() {
-        Ok(value) => Ok(*value),
-        Err(_) => unreachable!("the output is that of the work above"),
-    }
+    run_boxed(Output::boxed(work)).await.map(Output::value)
 }
 
 async fn run_boxed(work: Work) -> Result<Output, JoinError> {
     let turn = TURNS.acquire().await;
-    let mut running = spawn(work);
+    let mut running = spawn_step(work);
     for _ in 0..MAX_PERIODS {
         let finished = FINISHED.load(Ordering::Relaxed);
         if let Ok(done) = tokio::time::timeout(STALL, &mut running).await {

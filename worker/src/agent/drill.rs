@@ -374,7 +374,7 @@ async fn full(mut filler: Filler, over: impl Future<Output = ()>) -> Result<Dura
 async fn off_runtime<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = skep_runtime::blocking::spawn(work).await;
     done.unwrap_or_else(|_| Err("the daemon is shutting down".to_owned()))
 }
 

@@ -500,7 +500,7 @@ struct Freeze<'a> {
 }
 
 fn writers(backups: &Backups, sources: &[Source]) -> Vec<Container> {
-    let mut containers = backups.0.standalone.with_tasks();
+    let mut containers = backups.0.standalone.containers().runs();
     containers.retain(|container| sources.iter().any(|source| source.is_written_by(container)));
     containers
 }

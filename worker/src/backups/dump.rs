@@ -38,7 +38,7 @@ pub(super) fn container(backups: &Backups, task: &[u8]) -> Result<Container, Bac
     let task: TaskId =
         wire::id(task, "task").map_err(|error| BackupError::Refused(error.to_string()))?;
     let id = task.to_string();
-    let containers = backups.0.standalone.with_tasks();
+    let containers = backups.0.standalone.containers().runs();
     let container = containers
         .into_iter()
         .find(|container| container.id() == id && container.ended().is_none());

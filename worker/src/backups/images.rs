@@ -19,7 +19,7 @@ fn refused(error: impl std::error::Error) -> BackupError {
 
 /// The work ends when the other end of its stream is dropped.
 fn start(work: impl FnOnce() -> Result<(), BackupError> + Send + 'static) -> Verdict {
-    let task = tokio::task::spawn_blocking(work);
+    let task = skep_runtime::blocking::spawn(work);
     Box::pin(async { task.await.map_err(refused)? })
 }
 

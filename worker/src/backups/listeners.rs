@@ -27,7 +27,7 @@ pub(super) async fn listens(container: &Container) -> bool {
     let Some(pid) = container.pid() else {
         return false;
     };
-    let found = tokio::task::spawn_blocking(move || {
+    let found = skep_runtime::blocking::spawn(move || {
         let tables = ["tcp", "tcp6"].into_iter();
         let mut sockets = tables.flat_map(|table| procfs::tcp_sockets(pid, table));
         sockets.any(|socket| is_server(&socket.state, socket.local_address))

@@ -49,7 +49,7 @@ impl Backups {
     /// Fails if a task may write to a volume without being frozen by a capture. Blocks.
     pub(super) fn check_freezable(&self, name: &str) -> Result<(), BackupError> {
         // A node that has lost its membership knows nothing of the tasks that still run.
-        let containers = self.0.standalone.with_tasks();
+        let containers = self.0.standalone.containers().runs();
         let mut users = self.0.volumes.active_users(name)?;
         users.retain(|id, _| {
             let is_task = id

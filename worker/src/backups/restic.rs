@@ -127,7 +127,7 @@ struct Scratch(PathBuf);
 impl Drop for Scratch {
     fn drop(&mut self) {
         let paths = vec![std::mem::take(&mut self.0)];
-        drop(tokio::task::spawn_blocking(|| {
+        drop(skep_runtime::blocking::spawn(|| {
             skep_fs::cleanup::start(paths, skep_fs::tree::remove)
         }));
     }

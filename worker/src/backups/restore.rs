@@ -388,7 +388,7 @@ impl Restore {
             let link = self.bound_by.get(source).filter(|name| is_bind(name));
             let is_stuck = self.mount_points.contains(source) && !in_place::is_exchangeable(path);
             let standalone = self.backups.0.standalone.running();
-            let all = self.backups.0.standalone.with_tasks();
+            let all = self.backups.0.standalone.containers().runs();
             let mut others = self.binds().map(Path::new).filter(|other| *other != path);
             // The leader compares only the paths, so it would neither stop nor restart such a task.
             let is_alias = |mount: &Mounted| {
@@ -534,7 +534,7 @@ impl Restore {
         }
         // The leader replaces the tasks that only read, once the new copy is there.
         let is_writable = |mount: &Mounted| !mount.options.iter().any(|option| option == "ro");
-        let containers = self.backups.0.standalone.with_tasks();
+        let containers = self.backups.0.standalone.containers().runs();
         if let Some(path) = binds.iter().find(|path| {
             containers
                 .iter()

@@ -29,6 +29,7 @@ use skep_proto::time::WallTime;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::entry::Owner;
 use super::forward::Forwarders;
 use super::pull::ImagePuller;
 use super::table::Containers;
@@ -76,7 +77,7 @@ pub struct ContainerManager<S> {
 
 impl<S: Source + 'static> ContainerManager<S> {
     /// Creates an executor that takes images from `store` and pulls missing ones from `source` or `registries`. Blocks
-    /// while it creates the built-in image.
+    /// while it creates the built-in image. Its runs are added to `containers`.
     ///
     /// # Errors
     /// Fails if the directories or the built-in image cannot be created.
@@ -87,6 +88,7 @@ impl<S: Source + 'static> ContainerManager<S> {
         runtime: Runtime,
         files: PathBuf,
         volumes: Volumes,
+        containers: Containers,
     ) -> Result<Self, ExecError> {
         let built_in = store
             .built_in()
@@ -99,7 +101,7 @@ impl<S: Source + 'static> ContainerManager<S> {
             placeholders: Placeholders::new(files.clone()),
             files,
             volumes,
-            containers: Containers::default(),
+            containers,
             forwarders: Forwarders::default(),
             notes: Mutex::default(),
             making: Semaphore::new(MAX_CONCURRENT_CREATES),
@@ -107,24 +109,20 @@ impl<S: Source + 'static> ContainerManager<S> {
         })
     }
 
-    /// Returns a shared handle to the containers, for inspection.
-    pub fn shared(&self) -> Containers {
-        self.containers.clone()
+    /// Returns the table of the node's containers.
+    pub fn table(&self) -> &Containers {
+        &self.containers
     }
 
     /// Tasks that use a volume on a block device.
     pub(crate) async fn on_block_devices(&self) -> BTreeSet<TaskId> {
         let volumes = self.volumes.clone();
-        let found = tokio::task::spawn_blocking(move || volumes.on_block_devices());
+        let found = blocking::spawn(move || volumes.on_block_devices());
         found.await.unwrap_or_default()
     }
 
-    fn containers(&self) -> MutexGuard<'_, BTreeMap<TaskId, Container>> {
-        self.containers.lock()
-    }
-
     pub(crate) fn container(&self, task: TaskId) -> Result<Container, ExecError> {
-        let found = self.containers().get(&task).cloned();
+        let found = self.containers.get(task).and_then(|entry| entry.held());
         found.ok_or_else(|| ExecError::new(format!("task {task} has no container")))
     }
 
@@ -277,8 +275,8 @@ impl<S: Source + 'static> ContainerManager<S> {
         match self.make(request, digest, netns, adjust).await {
             Ok(container) => {
                 self.forward_log(request.id, &container);
-                self.containers().insert(request.id, container.clone());
-                self.containers.publish(&container, "create", &[]);
+                self.containers.add_run(request.id, &container);
+                self.containers.publish_run(&container, "create");
                 Ok(())
             }
             Err(error) => {
@@ -323,7 +321,10 @@ impl<S: Source + 'static> ContainerManager<S> {
             return Err(chain(error));
         }
         metrics().starts.observe(begin.elapsed().as_secs_f64());
-        self.containers.publish(&container, "start", &[]);
+        // A user's container is shown as running, and reported, only once its owner has noted the start.
+        if Owner::of(task) == Owner::Task {
+            self.containers.publish_run(&container, "start");
+        }
         Ok(container.pid().unwrap_or_default())
     }
 
@@ -399,14 +400,24 @@ impl<S: Source + 'static> ContainerManager<S> {
 
     /// Waits until the container exits. Cancel-safe, and may be called again.
     pub async fn wait(&self, task: TaskId) -> Exit {
-        match self.container(task) {
-            Ok(container) => self.containers.task_exit(task, &container, exit).await,
-            Err(error) => Exit {
-                code: None,
-                at: wall(SystemTime::now()),
-                error: error.to_string(),
-            },
+        let container = match self.container(task) {
+            Ok(container) => container,
+            Err(error) => {
+                return Exit {
+                    code: None,
+                    at: wall(SystemTime::now()),
+                    error: error.to_string(),
+                };
+            }
+        };
+        let mut exit = exit(&self.containers.wait(&container).await);
+
+        // A task that a user restarts has not completed its work, and `on-failure` must replace it.
+        let entry = self.containers.get(task);
+        if exit.code == Some(0) && entry.is_some_and(|entry| entry.status().is_restarted) {
+            (exit.code, exit.error) = (None, "stopped by docker restart".to_owned());
         }
+        exit
     }
 
     /// Runs an exec process, such as a health check, to completion and returns the last `keep` bytes of its output. A
@@ -469,11 +480,11 @@ impl<S: Source + 'static> ContainerManager<S> {
     pub async fn remove(&self, task: TaskId) -> Result<(), ExecError> {
         self.forwarders.finish(task).await;
         if let Ok(container) = self.container(task) {
-            self.containers.keep_log(&container).await;
+            self.containers.keep_log(task, &container).await;
             container.delete().await.map_err(chain)?;
         }
         self.release(task).await?;
-        self.containers.forget(task);
+        self.containers.remove_run(task);
         Ok(())
     }
 

@@ -203,10 +203,7 @@ impl<S: Source> ImagePuller<S> {
         self.transfers.forget(digest);
         let (store, auth) = (self.store.clone(), auth.cloned());
         // It fails only while the daemon shuts down.
-        let _ = tokio::task::spawn_blocking(move || {
-            store.note_pull(&digest, &reference, auth.as_ref())
-        })
-        .await;
+        let _ = blocking::spawn(move || store.note_pull(&digest, &reference, auth.as_ref())).await;
         self.name(&image.name, digest).await;
         Ok(digest)
     }
@@ -242,7 +239,7 @@ impl<S: Source> ImagePuller<S> {
         if store.named(&name).is_some() {
             return;
         }
-        let named = tokio::task::spawn_blocking(move || store.set_name(&name, digest)).await;
+        let named = blocking::spawn(move || store.set_name(&name, digest)).await;
         if let Ok(Err(error)) = named {
             tracing::debug!(%error, "cannot tag an image");
         }

@@ -100,7 +100,7 @@ impl wire::blobs_server::Blobs for BlobServer {
             });
             held.collect()
         };
-        let blobs = tokio::task::spawn_blocking(look).await;
+        let blobs = skep_runtime::blocking::spawn(look).await;
         let blobs = blobs.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
         Ok(Response::new(wire::HeldAnswer { blobs }))
     }
@@ -142,7 +142,7 @@ impl BlobReader {
     async fn next(mut self) -> Result<Option<(wire::BlobChunk, Self)>, Status> {
         let turn = Arc::clone(&self.reads).acquire_owned().await;
         let (store, digest, offset) = (self.store.clone(), self.digest, self.offset);
-        let read = tokio::task::spawn_blocking(move || {
+        let read = skep_runtime::blocking::spawn(move || {
             // Hold the permit until the read returns, even if the client is gone.
             let _turn = turn;
             read(&store, &digest, offset)

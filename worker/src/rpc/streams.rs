@@ -13,7 +13,6 @@ mod details;
 mod diagnosis;
 mod exec;
 mod files;
-mod labels;
 mod list;
 mod logs;
 mod lookup;
@@ -68,7 +67,7 @@ impl StreamServer {
             sources: Some(sources),
             summarized: None,
             containers: Lookup {
-                tasks: containers,
+                table: containers,
                 standalone: None,
             },
             readers: logs::Readers::default(),
@@ -79,23 +78,21 @@ impl StreamServer {
     /// Creates the service for the daemon's socket: the standalone containers, and those of `worker` in a cluster.
     pub fn local(standalone: Standalone, worker: Option<Self>) -> Self {
         let mut server = worker.unwrap_or_else(|| Self {
-            containers: Lookup::default(),
+            containers: Lookup {
+                table: standalone.containers().clone(),
+                standalone: None,
+            },
             readers: logs::Readers::default(),
             probes: probes::Probes::default(),
             info: watch::channel(ClusterInfo::default()).1,
             sources: None,
             summarized: None,
         });
-        standalone.set_tasks(server.containers.tasks.clone());
-        if let Some(sources) = &server.sources {
-            let node = sources.node;
-            let known = TaskSources {
-                node,
-                assignment: sources.assignment.clone(),
-                outbox: sources.outbox.clone(),
-            };
-            standalone.observe_tasks(known, move |it| list::event_attributes(it, node));
-        }
+        standalone.set_task_sources(server.sources.as_ref().map(|sources| TaskSources {
+            node: sources.node,
+            assignment: sources.assignment.clone(),
+            outbox: sources.outbox.clone(),
+        }));
         server.containers.standalone = Some(standalone);
         server
     }
@@ -107,9 +104,9 @@ impl StreamServer {
         self
     }
 
-    /// Returns the containers of the tasks that it serves.
+    /// Returns the table of the node's containers.
     pub fn containers(&self) -> &Containers {
-        &self.containers.tasks
+        &self.containers.table
     }
 
     /// Admits local socket users and, from other nodes, only current managers: a certificate alone may be outdated.
@@ -149,7 +146,7 @@ impl wire::containers_server::Containers for StreamServer {
     ) -> Result<Response<wire::ListContainersAnswer>, Status> {
         self.admit(&request)?;
         let mut containers = match &self.sources {
-            Some(sources) => list::entries(self.containers.tasks.all(), sources).await,
+            Some(sources) => list::entries(self.containers.table.tasks(), sources).await,
             None => Vec::new(),
         };
         if let Some(standalone) = &self.containers.standalone {

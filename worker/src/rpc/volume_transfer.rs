@@ -101,7 +101,7 @@ async fn blocking_or_full<T: Send + 'static>(
     full: Code,
     work: impl FnOnce() -> Result<T, VolumeError> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = skep_runtime::blocking::spawn(work).await;
     done.map_err(|_| Status::unavailable("the daemon is shutting down"))?
         .map_err(|error| {
             let text = format!("node {}: {error}", crate::node::resources::hostname());

@@ -14,8 +14,9 @@ use skep_proto::validate::{self, Invalid};
 use skep_proto::wire;
 
 use super::bridge_table::{BridgeTable, Member, attachment};
-use super::record::{FORMAT, Record, Records};
+use super::record::{FORMAT, Records};
 use super::{Config, DIRECTORY, Error, Standalone, StandaloneRunner, off_runtime};
+use crate::containers::record::Record;
 use crate::node::clock::wall_now;
 
 const MAX_NAME: usize = 255;

@@ -9,12 +9,12 @@ use skep_proto::error::with_causes;
 use skep_proto::ids::TaskId;
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
-use skep_proto::standalone::{NetworkMode, StandaloneOptions, StandaloneSpec};
+use skep_proto::standalone::{NetworkMode, StandaloneOptions};
 use tokio::runtime::Handle;
 
-use super::record::{History, Record};
 use super::{Entry, Error, Standalone, StandaloneRunner, create, off_runtime, warn};
 use crate::containers::container::{node_address, node_resolv_conf};
+use crate::containers::record::Record;
 
 /// The place of a container on a network. The container is in no list, and never runs.
 struct Connection(Arc<StandaloneRunner>, Arc<Entry>, Handle);
@@ -69,16 +69,8 @@ async fn connect(
         ));
     }
     let id = TaskId::standalone(rand::random());
-    let record = Record {
-        name: format!("build-{id}"),
-        spec: StandaloneSpec {
-            task: TaskSpec::new(ContainerSpec::new("")),
-            options,
-        },
-        mounts: Vec::new(),
-        ports: Vec::new(),
-        history: History::default(),
-    };
+    let task = TaskSpec::new(ContainerSpec::new(""));
+    let record = Record::new(format!("build-{id}"), task, options);
     let mut request = create::request(id, &record.name, &record.spec);
     let connection = Connection(
         Arc::clone(&engine),

@@ -8,58 +8,41 @@ use skep_builder::ApplyChanges;
 use skep_image::registry::Reference;
 use skep_image::{ImageConfig, Store, StoredImage, familiar};
 use skep_proto::ids::TaskId;
-use skep_proto::image::{Digest, ImageRef};
+use skep_proto::image::Digest;
 use skep_proto::validate::Invalid;
 use skep_proto::wire;
 use skep_runtime::runtime::Container;
 
 use super::files::RUNTIME_FILES;
 use super::settings::set_variables;
-use super::{Entry, Error, StandaloneRunner};
+use super::{Entry, Error, Shared};
+use crate::containers::record::Record;
 
-impl StandaloneRunner {
-    /// Creates an image, and names it on this node; the client publishes the name.
+impl Shared {
+    /// Creates an image, and names it on this node; the client publishes the name. Call it in the container's turn.
     ///
     /// Unless the request says otherwise, a running container is paused meanwhile, so that its files are of one moment.
-    pub(crate) async fn commit(
+    pub(super) async fn commit(
         &self,
         entry: &Entry,
+        record: &Record,
         request: wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
-        let _turn = entry.live_turn().await?;
-        let (id, record) = (entry.id, entry.record());
-        self.check_root(id, &record).await?;
-        let inherited = self.shared.config.effective_config(&record);
-        let source = Source {
-            id,
-            image: record.spec.task.container.image.clone(),
-            name: &record.name,
-            command: &record.history.command,
-            inherited,
-            run: entry.run(),
-        };
-        let image = source.commit(&self.shared.config.store, &request).await?;
-        self.shared
-            .publish_with(entry, "commit", &details(&image, request));
+        self.check_root(entry.id, record).await?;
+        let image = self.store_as_image(entry, record, &request).await?;
+        let details = [
+            ("comment", request.message),
+            ("imageID", image.digest.to_string()),
+            ("imageRef", request.name),
+        ];
+        self.publish_with(entry, "commit", &details);
         Ok(image)
     }
-}
 
-/// A container to commit.
-pub(super) struct Source<'a> {
-    pub(super) id: TaskId,
-    pub(super) name: &'a str,
-    pub(super) image: ImageRef,
-    pub(super) command: &'a [String],
-    pub(super) inherited: ImageConfig,
-    /// Present while it runs.
-    pub(super) run: Option<Container>,
-}
-
-impl Source<'_> {
-    pub(super) async fn commit(
-        self,
-        store: &Store,
+    async fn store_as_image(
+        &self,
+        entry: &Entry,
+        record: &Record,
         request: &wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
         if !request.name.is_empty() {
@@ -68,18 +51,21 @@ impl Source<'_> {
                 reason,
             })?;
         }
+        let image = record.spec.task.container.image.clone();
+        let inherited = self.config.effective_config(record);
         // Not its variables, which `--change` may be there to hide.
-        let origin = json!({ "Image": self.image.name, "Cmd": self.inherited.cmd });
-        let config = configure(self.inherited, request)?;
-        let (id, run) = (self.id, self.run);
+        let origin = json!({ "Image": image.name, "Cmd": inherited.cmd });
+        let config = configure(inherited, request)?;
+        let (id, run) = (entry.id, entry.run());
         let group = run.as_ref().map(|run| run.group().clone());
         let is_live = run.is_some() && request.without_pause;
         let group = group.filter(|group| !is_live && !group.is_frozen());
-        let base = self.image.digest.ok_or(Error::NoImage(self.image.name))?;
-        let (store, step) = (store.with_lease(), step(self.command, request));
+        let base = image.digest.ok_or(Error::NoImage(image.name))?;
+        let store = self.config.store.with_lease();
+        let step = step(&record.history.command, request);
         let name = (!request.name.is_empty()).then(|| familiar(&request.name));
-        let container = self.name.to_owned();
-        let stored = tokio::task::spawn_blocking(move || {
+        let container = record.name.clone();
+        let stored = skep_runtime::blocking::spawn(move || {
             let freeze = |frozen| group.iter().try_for_each(|it| it.set_frozen(frozen));
             let stored = freeze(true).map_err(Error::failed);
             let stored = stored
@@ -111,18 +97,6 @@ impl Source<'_> {
         });
         stored.await.map_err(Error::failed)?
     }
-}
-
-/// Returns the details of a commit's event.
-pub(super) fn details(
-    image: &StoredImage,
-    request: wire::CommitContainerRequest,
-) -> [(&'static str, String); 3] {
-    [
-        ("comment", request.message),
-        ("imageID", image.digest.to_string()),
-        ("imageRef", request.name),
-    ]
 }
 
 /// Applies the configuration and then the instructions of a request.

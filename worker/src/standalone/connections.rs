@@ -16,8 +16,8 @@ use skep_proto::validate::{self, Invalid};
 
 use super::bridge_table::check_address;
 use super::overlays::LEADER_TIMEOUT;
-use super::record::Record;
 use super::{Entry, Error, StandaloneRunner, warn};
+use crate::containers::record::Record;
 
 pub(super) const NO_NETWORK: NetworkMode = NetworkMode::Predefined(Predefined::None);
 
@@ -78,8 +78,8 @@ impl StandaloneRunner {
             // Not "not found", which makes a client pull the image.
             let other = self
                 .shared
-                .registry
-                .entry(&link.container)
+                .table
+                .find_of_user(&link.container)
                 .map_err(|error| Invalid {
                     field: "--link",
                     reason: error.to_string(),
@@ -329,7 +329,7 @@ impl StandaloneRunner {
     pub(super) async fn converge(&self, entry: &Entry) -> Result<(), Error> {
         let (id, record) = (entry.id, entry.record());
         // A damaged record does not say which networks the container should have.
-        if entry.damage.is_some() || entry.run().is_none_or(|it| it.ended().is_some()) {
+        if entry.damage().is_some() || entry.run().is_none_or(|it| it.ended().is_some()) {
             return Ok(());
         }
         self.remove_unwanted(entry).await?;

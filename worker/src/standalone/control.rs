@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use skep_runtime::runtime::Container;
+use skep_proto::ids::TaskId;
+use skep_runtime::runtime::{Container, State};
+use tokio::sync::MutexGuard;
 
-use super::record::Record;
-use super::{Entry, Error, Phase, Shared, StandaloneRunner, warn};
+use super::{Entry, Error, Owner, Phase, Shared, StandaloneRunner, off_runtime, warn};
 use crate::containers::ExecError;
+use crate::containers::record::Record;
 
 /// How long the kernel may take to end a killed container.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,31 +21,145 @@ pub(crate) struct StopOptions {
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Sends a signal to a run of `entry`.
-async fn kill(shared: &Shared, entry: &Entry, run: &Container, signal: i32) -> Result<(), Error> {
-    shared.publish_with(entry, "kill", &[("signal", signal.to_string())]);
-    run.kill(signal).await.map_err(Error::failed)
+/// Whether a container runs, or its policy will start it. That of a task does not while it waits for its start.
+pub(super) async fn is_active(entry: &Entry) -> Result<bool, Error> {
+    Ok(match (entry.owner(), entry.run()) {
+        (Owner::Task, Some(run)) => {
+            matches!(run.state().await.map_err(Error::failed)?, State::Running)
+        }
+        (_, run) => run.is_some() || matches!(entry.status().phase, Phase::Restarting),
+    })
 }
 
-/// Stops a container, with `send` for its signals.
-pub(super) async fn end<F: Future<Output = Result<(), Error>>>(
-    run: &Container,
-    options: StopOptions,
-    send: impl Fn(i32) -> F,
-) -> Result<(), Error> {
-    let signal = options.signal.unwrap_or_else(|| run.stop_signal());
-    let grace = options.timeout.or(run.stop_grace()).unwrap_or_default();
-    for (signal, within) in [(signal, grace), (libc::SIGKILL, KILL_TIMEOUT)] {
-        send(signal).await?;
-        if tokio::time::timeout(within, run.wait()).await.is_ok() {
-            return Ok(());
-        }
+/// These need no engine, which cannot be opened on a full disk.
+impl Shared {
+    /// Stops a container, and keeps its policy from restarting it. Returns false if it was not running.
+    pub(super) async fn stop(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
+        self.halt(entry, options, true).await
     }
-    let reason = format!(
-        "container {} was killed but has not exited after {KILL_TIMEOUT:?}",
-        run.id()
-    );
-    Err(ExecError::new(reason).into())
+
+    /// `is_stop` says whether a stop is reported beside the exit.
+    async fn halt(
+        &self,
+        entry: &Entry,
+        options: StopOptions,
+        is_stop: bool,
+    ) -> Result<bool, Error> {
+        let turn = entry.turn().await;
+        let status = entry.status();
+        if !is_active(entry).await? {
+            return Ok(false);
+        }
+        self.note_stop(entry).await;
+        // Without the turn, so that another request can kill it during the grace period.
+        drop(turn);
+
+        if let Phase::Running(run) = &status.phase {
+            self.end(run, options, is_stop).await?;
+            if entry.owner() == Owner::Task {
+                self.table.wait(run).await;
+                return Ok(true);
+            }
+            entry.until(|it| it.exits != status.exits).await;
+            // Its ports and, with `--rm`, its name are free after that turn.
+            drop(entry.turn().await);
+        }
+        if is_stop {
+            self.publish(entry, "stop");
+        }
+        Ok(true)
+    }
+
+    /// Sends the stop signal, and SIGKILL after the grace period.
+    async fn end(&self, run: &Container, options: StopOptions, is_stop: bool) -> Result<(), Error> {
+        let signal = options.signal.unwrap_or_else(|| run.stop_signal());
+        let grace = options.timeout.or(run.stop_grace()).unwrap_or_default();
+        for (signal, within) in [(signal, grace), (libc::SIGKILL, KILL_TIMEOUT)] {
+            let sent = self.table.signal(run, signal, is_stop).await;
+            sent.map_err(Error::failed)?;
+            if tokio::time::timeout(within, run.wait()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        let reason = format!(
+            "container {} was killed but has not exited after {KILL_TIMEOUT:?}",
+            run.id()
+        );
+        Err(ExecError::new(reason).into())
+    }
+
+    /// Keeps the restart policy of a user's container from starting it.
+    async fn note_stop(&self, entry: &Entry) {
+        if entry.owner() == Owner::Task {
+            return;
+        }
+        entry.change(|it| {
+            it.record_mut().history.stopped = true;
+            if matches!(it.phase, Phase::Restarting) {
+                it.phase = Phase::Stopped;
+            }
+        });
+        // A full disk must not keep a container running.
+        let saved = self.save(entry.id, Record::clone(&entry.record())).await;
+        warn(
+            entry.id,
+            "cannot record a stop; the next daemon may restart the container",
+            saved,
+        );
+    }
+
+    /// Sends a signal. SIGKILL and the container's stop signal count as a stop.
+    pub(super) async fn signal(&self, entry: &Entry, signal: i32) -> Result<(), Error> {
+        let is_stopped = || Error::Conflict("the container is not running".to_owned());
+        if signal == libc::SIGKILL {
+            let stopped = self.halt(entry, KILL, false).await?;
+            return stopped.ok_or_else(is_stopped);
+        }
+        let _turn = entry.turn().await;
+        let run = entry.run().ok_or_else(is_stopped)?;
+        if signal == run.stop_signal() {
+            self.note_stop(entry).await;
+        }
+        let sent = self.table.signal(&run, signal, false).await;
+        sent.map_err(Error::failed)
+    }
+
+    /// Returns the turn in which a container can be removed. With `force`, one that runs is killed first.
+    pub(super) async fn turn_to_remove<'a>(
+        &self,
+        entry: &'a Entry,
+        force: bool,
+    ) -> Result<MutexGuard<'a, ()>, Error> {
+        if force {
+            self.halt(entry, KILL, false).await?;
+        } else {
+            entry.check_intact()?;
+        }
+        let turn = entry.turn().await;
+        if is_active(entry).await? {
+            return Err(Error::Conflict(format!(
+                "cannot remove container {}: it is running; stop the container before removing it, or use --force",
+                entry.record().name
+            )));
+        }
+        Ok(turn)
+    }
+
+    pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
+        // A stand-in must not replace a damaged record.
+        self.table.get(id).map_or(Ok(()), |it| it.check_intact())?;
+        let records = self.config.records(Owner::of(id));
+        off_runtime(move || {
+            records.save(id, &record).map_err(|error| {
+                let reason = format!(
+                    "cannot save the record of container {}: {error}",
+                    record.name
+                );
+                ExecError::new(reason).into()
+            })
+        })
+        .await
+    }
 }
 
 impl StandaloneRunner {
@@ -67,83 +183,22 @@ impl StandaloneRunner {
         }
     }
 
-    /// Stops a container, and keeps its policy from restarting it. Returns false if it was not running.
-    pub(crate) async fn stop(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
-        let was_running = self.halt(entry, options).await?;
-        if was_running {
-            self.shared.publish(entry, "stop");
-        }
-        Ok(was_running)
-    }
-
-    async fn halt(&self, entry: &Entry, options: StopOptions) -> Result<bool, Error> {
-        let turn = entry.turn().await;
-        let status = entry.status();
-        if !matches!(status.phase, Phase::Running(_) | Phase::Restarting) {
-            return Ok(false);
-        }
-        self.note_stop(entry).await;
-        // Without the turn, so that another request can kill it during the grace period.
-        drop(turn);
-        if let Phase::Running(run) = &status.phase {
-            end(run, options, |signal| {
-                kill(&self.shared, entry, run, signal)
-            })
-            .await?;
-            entry.until(|it| it.exits != status.exits).await;
-            // Its ports and, with `--rm`, its name are free after that turn.
-            drop(entry.turn().await);
-        }
-        Ok(true)
-    }
-
-    async fn note_stop(&self, entry: &Entry) {
-        entry.change(|it| {
-            it.record_mut().history.stopped = true;
-            if matches!(it.phase, Phase::Restarting) {
-                it.phase = Phase::Stopped;
-            }
-        });
-        // A full disk must not keep a container running.
-        let saved = self.save(entry.id, Record::clone(&entry.record())).await;
-        warn(
-            entry.id,
-            "cannot record a stop; the next daemon may restart the container",
-            saved,
-        );
-    }
-
-    /// Sends a signal. SIGKILL and the container's stop signal count as a stop.
-    pub(crate) async fn signal(&self, entry: &Entry, signal: i32) -> Result<(), Error> {
-        let is_stopped = || Error::Conflict("the container is not running".to_owned());
-        if signal == libc::SIGKILL {
-            let stopped = self.halt(entry, KILL).await?;
-            return stopped.ok_or_else(is_stopped);
-        }
-        let _turn = entry.turn().await;
-        let run = entry.run().ok_or_else(is_stopped)?;
-        if signal == run.stop_signal() {
-            self.note_stop(entry).await;
-        }
-        kill(&self.shared, entry, &run, signal).await
-    }
-
     /// Stops a container if it runs, and starts it.
     pub(crate) async fn restart(
         self: &Arc<Self>,
         entry: &Arc<Entry>,
         options: StopOptions,
     ) -> Result<(), Error> {
-        entry.change(|it| it.keeps = true);
+        entry.change(|it| it.is_restarted = true);
         let restarted = async {
             entry.check_intact()?;
-            self.stop(entry, options).await?;
+            self.shared.stop(entry, options).await?;
             self.start(entry).await?;
             self.shared.publish(entry, "restart");
             Ok(())
         };
         let restarted = restarted.await;
-        entry.change(|it| it.keeps = false);
+        entry.change(|it| it.is_restarted = false);
         restarted
     }
 
@@ -154,34 +209,21 @@ impl StandaloneRunner {
         force: bool,
         volumes: bool,
     ) -> Result<(), Error> {
-        if force {
-            self.halt(entry, KILL).await?;
-        } else {
-            entry.check_intact()?;
-        }
-        let _turn = entry.turn().await;
-        let status = entry.status();
-        match status.phase {
+        let _turn = self.shared.turn_to_remove(entry, force).await?;
+        match entry.status().phase {
             Phase::Removed => Ok(()),
-            Phase::Stopped | Phase::Removing => self.remove_stopped(entry, volumes).await,
-            Phase::Running(_) | Phase::Restarting => Err(Error::Conflict(format!(
-                "cannot remove container {}: it is running; stop the container before removing it, or use --force",
-                status.record.name
-            ))),
+            _ => self.remove_stopped(entry, volumes).await,
         }
     }
 
     pub(crate) async fn rename(&self, entry: &Entry, name: String) -> Result<(), Error> {
         let turn = entry.live_turn().await?;
-        self.shared.registry.reserve_name(&name, entry.id)?;
+        self.shared.table.reserve_name(&name, entry.id)?;
         let mut record = Record::clone(&entry.record());
         let before = std::mem::replace(&mut record.name, name.clone());
         let saved = self.replace(entry, record).await;
-        self.shared
-            .registry
-            .names
-            .lock()
-            .remove(if saved.is_ok() { &before } else { &name });
+        let unused = if saved.is_ok() { &before } else { &name };
+        self.shared.table.release_name(unused, entry.id);
         self.update_member(entry.id, Some(entry.record().name.clone()))
             .await;
         saved?;
@@ -193,7 +235,7 @@ impl StandaloneRunner {
 
     /// Links on the default bridge are to a container, whereas those on other bridges are to a name.
     async fn rename_links(&self, old: &str, new: &str) -> Result<(), Error> {
-        let mut linking = self.shared.registry.of_users();
+        let mut linking = self.shared.of_users();
         linking.retain(|it| {
             it.record()
                 .spec
@@ -223,13 +265,13 @@ impl StandaloneRunner {
     }
 
     pub(super) async fn replace(&self, entry: &Entry, record: Record) -> Result<(), Error> {
-        self.save(entry.id, record.clone()).await?;
+        self.shared.save(entry.id, record.clone()).await?;
         entry.change(|it| it.record = record.into());
         Ok(())
     }
 }
 
-pub(super) const KILL: StopOptions = StopOptions {
+const KILL: StopOptions = StopOptions {
     signal: Some(libc::SIGKILL),
     timeout: Some(KILL_TIMEOUT),
 };

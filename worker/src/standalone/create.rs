@@ -15,9 +15,9 @@ use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, Pull
 use skep_proto::standalone::{StandaloneSpec, has_host_cgroupns};
 use skep_proto::validate::{self, Invalid};
 
-use super::record::{History, Record};
 use super::{Entry, Error, Phase, Standalone, StandaloneRunner, off_runtime, warn};
 use crate::containers::container::{default_arguments, default_environment};
+use crate::containers::record::{History, Record};
 use crate::containers::{ContainerRequest, ExecError};
 use crate::node::clock::wall_now;
 
@@ -156,16 +156,15 @@ impl StandaloneRunner {
             true => format!("container-{:08x}", rand::random::<u32>()),
             false => name,
         };
-        self.shared.registry.reserve_name(&name, id)?;
+        self.shared.table.reserve_name(&name, id)?;
         match self.store(id, name.clone(), spec, image, inherited).await {
             Ok(record) => {
-                let entry = Entry::new(id, record);
-                self.shared.registry.insert(&entry);
+                let entry = self.shared.table.add_record(id, record, None);
                 self.shared.publish(&entry, "create");
                 Ok(id)
             }
             Err(error) => {
-                self.shared.registry.names.lock().remove(&name);
+                self.shared.table.release_name(&name, id);
                 let settled = self.settle_volumes(id, Vec::new(), true).await;
                 let cleaned = settled.and(self.discard(id).await);
                 warn(id, "cannot clean up after a failed creation", cleaned);
@@ -253,8 +252,8 @@ impl StandaloneRunner {
             // Not "not found", which makes a client pull the image.
             let other = self
                 .shared
-                .registry
-                .entry(reference)
+                .table
+                .find_of_user(reference)
                 .map_err(|error| match error {
                     Error::NotFound(error) => {
                         Error::Failed(ExecError::invalid(error.in_option("--volumes-from")))
@@ -305,7 +304,7 @@ impl StandaloneRunner {
             spec,
         };
         self.create_log(id).await?;
-        self.save(id, record.clone()).await?;
+        self.shared.save(id, record.clone()).await?;
         Ok(record)
     }
 
@@ -324,27 +323,6 @@ impl StandaloneRunner {
             };
             created.and_then(open).map(drop).map_err(|error| {
                 ExecError::new(format!("cannot create {}: {error}", path.display())).into()
-            })
-        })
-        .await
-    }
-
-    pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
-        // A stand-in must not replace a damaged record.
-        let entry = self.shared.registry.of_user(id);
-        entry.map_or(Ok(()), |it| it.check_intact())?;
-        let records = if id.is_standalone() {
-            self.records.clone()
-        } else {
-            self.shared.config.override_records()
-        };
-        off_runtime(move || {
-            records.save(id, &record).map_err(|error| {
-                let reason = format!(
-                    "cannot save the record of container {}: {error}",
-                    record.name
-                );
-                ExecError::new(reason).into()
             })
         })
         .await
@@ -372,7 +350,7 @@ impl StandaloneRunner {
             self.exec.release_claims(id).await?;
             self.discard_later(id);
         }
-        self.shared.registry.remove(id);
+        self.shared.table.remove_record(id);
         entry.clients.lock().clear();
         self.shared.healths.forget(id);
         self.shared.publish(entry, "destroy");

@@ -7,32 +7,23 @@ use std::sync::Arc;
 
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
-use skep_proto::standalone::StandaloneSpec;
 use skep_runtime::runtime::State;
 
 use super::create::volume_names;
-use super::record::{History, Record};
 use super::run::LOST;
-use super::{Entry, Error, Phase, StandaloneRunner, off_runtime};
+use super::{Error, Phase, Shared, StandaloneRunner, off_runtime};
 use crate::containers::ExecError;
+use crate::containers::record::{History, Record};
 use crate::containers::request::NAME;
 use crate::volumes::VolumeError;
 
 /// What lists show in place of the image.
 const IMAGE: &str = "<damaged record>";
 
-impl Entry {
-    /// Fails with the way to repair or remove the container if its record is damaged.
-    pub(super) fn check_intact(&self) -> Result<(), Error> {
-        let damage = self.damage.clone();
-        damage.map_or(Ok(()), |text| Err(Error::Conflict(text)))
-    }
-}
-
-impl StandaloneRunner {
+impl Shared {
     /// Fails if the writable layer of a container is gone or its image is damaged. Using it would create an empty layer.
     pub(super) async fn check_root(&self, id: TaskId, record: &Record) -> Result<(), Error> {
-        let (store, name) = (self.shared.config.store.clone(), record.name.clone());
+        let (store, name) = (self.config.store.clone(), record.name.clone());
         let image = record.spec.task.container.image.digest;
         off_runtime(move || {
             if let Some(held) = image.and_then(|it| store.image(&it)) {
@@ -51,10 +42,12 @@ impl StandaloneRunner {
         })
         .await
     }
+}
 
-    /// Like [`Self::check_root`], and fails if a volume is gone. Mounting it would create an empty one in its place.
+impl StandaloneRunner {
+    /// Like [`Shared::check_root`], and fails if a volume is gone. Mounting it would create an empty one in its place.
     pub(super) async fn check_storage(&self, id: TaskId, record: &Record) -> Result<(), Error> {
-        self.check_root(id, record).await?;
+        self.shared.check_root(id, record).await?;
         let names = Vec::from_iter(volume_names(&record.mounts).cloned());
         if names.is_empty() {
             return Ok(());
@@ -93,14 +86,8 @@ impl StandaloneRunner {
         {
             run = None;
         }
+        let task = TaskSpec::new(ContainerSpec::new(IMAGE));
         let record = Record {
-            name: name.clone(),
-            spec: StandaloneSpec {
-                task: TaskSpec::new(ContainerSpec::new(IMAGE)),
-                options: Default::default(),
-            },
-            mounts: Vec::new(),
-            ports: Vec::new(),
             history: History {
                 created_ms: run.as_ref().map_or(0, |it| it.created_ms()),
                 started_ms: run.as_ref().map_or(0, |it| it.created_ms()),
@@ -109,12 +96,10 @@ impl StandaloneRunner {
                 error: damage.clone(),
                 ..History::default()
             },
+            ..Record::new(name, task, Default::default())
         };
-        let entry = Entry::with_damage(id, record, Some(damage));
+        let entry = self.shared.table.add_record(id, record, Some(damage));
         entry.change(|it| it.has_network = self.netd.has_netns(id));
-        // An intact container may have taken the name while an earlier release hid this one.
-        self.shared.registry.names.lock().entry(name).or_insert(id);
-        self.shared.registry.insert(&entry);
         match run {
             Some(run) => {
                 entry.change(|it| it.phase = Phase::Running(run.clone()));

@@ -83,14 +83,14 @@ impl DebugContainer {
         let id = engine
             .create_as(self.id, self.name(), self.spec, &TaskMounts::new(), &stored)
             .await?;
-        node.shared.registry.entry(&id.to_string())
+        node.shared.table.find_of_user(&id.to_string())
     }
 }
 
 impl StandaloneRunner {
     /// Removes those of the previous daemon, whose clients have lost their connection.
     pub(super) fn remove_debug_containers(self: &Arc<Self>) {
-        for entry in self.shared.registry.of_users() {
+        for entry in self.shared.of_users() {
             let spec = &entry.record().spec;
             if spec.options.auto_remove && spec.task.container.labels.contains_key(LABEL) {
                 let engine = Arc::clone(self);

@@ -1,6 +1,7 @@
 //! The latest events of this node's containers, in memory. Those of its other objects have an id such as `volume/NAME`.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use skep_proto::endpoint::BRIDGE_ID;
@@ -9,7 +10,8 @@ use skep_proto::standalone::BRIDGE;
 use skep_proto::wire::ContainerEvent;
 use tokio::sync::watch;
 
-use super::{Entry, Error, Found, Shared, Standalone, StandaloneRunner};
+use super::{Entry, Error, Owner, Shared, Standalone, StandaloneRunner, TaskSources};
+use crate::containers::labels;
 
 /// How many events are kept, for replay and for slow subscribers.
 const KEPT: usize = 1024;
@@ -68,8 +70,16 @@ impl Standalone {
         Subscription::new(self.shared.events.subscribe(), since_ns)
     }
 
-    pub(crate) fn publish(&self, entry: &Entry, action: &str) {
-        self.shared.publish(entry, action);
+    /// Keeps the events that the table reports.
+    pub(super) fn observe_table(&self) {
+        let shared = Arc::downgrade(&self.shared);
+        self.shared
+            .table
+            .observe(Box::new(move |entry, action, details| {
+                if let Some(shared) = shared.upgrade() {
+                    shared.publish_with(entry, action, details);
+                }
+            }));
     }
 
     /// Adds an event of any object.
@@ -90,12 +100,8 @@ impl Standalone {
                 .iter()
                 .map(|(key, it)| (key.as_str(), it.clone())),
         );
-        match self.find(&event.id)? {
-            Found::Task(run) => self
-                .shared
-                .publish_for_task(run.id(), &event.action, &details),
-            Found::Standalone(entry) => self.shared.publish_with(&entry, &event.action, &details),
-        }
+        let entry = self.shared.table.find(&event.id, None)?;
+        self.shared.publish_with(&entry, &event.action, &details);
         Ok(())
     }
 }
@@ -119,27 +125,30 @@ impl Shared {
         );
     }
 
-    fn publish_for_task(&self, id: &str, action: &str, details: &[(&str, String)]) {
-        let table = self.registry.tasks.lock().clone();
-        if let Ok(run) = table.find(id) {
-            table.publish(&run, action, details);
-        }
-    }
-
     pub(super) fn publish(&self, entry: &Entry, action: &str) {
         self.publish_with(entry, action, &[]);
     }
 
     pub(super) fn publish_with(&self, entry: &Entry, action: &str, details: &[(&str, String)]) {
-        if !entry.id.is_standalone() {
-            return self.publish_for_task(&entry.id.to_string(), action, details);
-        }
         let record = entry.record();
-        let mut attributes = self.config.labels(&record);
-        let own = [
-            ("name", record.name.clone()),
-            ("image", record.spec.task.container.image.name.clone()),
-        ];
+        let (mut attributes, image, sources) = match entry.owner() {
+            Owner::User => {
+                let image = record.spec.task.container.image.name.clone();
+                (self.config.labels(&record), image, None)
+            }
+            Owner::Task => {
+                let Some((run, sources)) = entry.held().zip(self.task_sources()) else {
+                    return;
+                };
+                let image = run.labels().get("skep.image").cloned().unwrap_or_default();
+                (
+                    labels::shown(run.labels(), sources.node),
+                    image,
+                    Some(sources),
+                )
+            }
+        };
+        let own = [("name", record.name.clone()), ("image", image)];
         attributes.extend(own.map(|(key, text)| (key.to_owned(), text)));
         record_event(
             &self.events,
@@ -148,6 +157,27 @@ impl Shared {
             attributes,
             details,
         );
+
+        match (action, sources) {
+            ("start", Some(sources)) => self.publish_overlays(entry.id, &sources, "connect"),
+            ("die", Some(sources)) => self.publish_overlays(entry.id, &sources, "disconnect"),
+            _ => {}
+        }
+    }
+
+    /// Adds an event for each overlay that a task has from its service.
+    fn publish_overlays(&self, id: TaskId, sources: &TaskSources, action: &str) {
+        let Some(assignment) = sources.assignment.borrow().clone() else {
+            return;
+        };
+        let task = assignment.tasks.get(&id);
+        let own = task.map_or(&[][..], |task| &task.attachments);
+        for network in &assignment.view.networks {
+            if own.iter().any(|own| own.network == network.id) {
+                let named = ("overlay", network.name.clone());
+                self.publish_network(network.id, named, action, Some(id));
+            }
+        }
     }
 }
 
@@ -186,7 +216,7 @@ impl StandaloneRunner {
     }
 }
 
-pub(super) fn record_event(
+fn record_event(
     log: &watch::Sender<EventLog>,
     id: String,
     action: &str,

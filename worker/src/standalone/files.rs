@@ -1,4 +1,4 @@
-//! Access to the files of a standalone container, whether or not it runs.
+//! Access to the files of a container, whether or not it runs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,13 +7,15 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use skep_fs::layers::merged_at;
+use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource};
 use skep_runtime::runtime::Container;
 
 use super::run::create_sources;
-use super::{Entry, Error, StandaloneRunner, create, warn};
+use super::{Entry, Error, Shared, StandaloneRunner, create, warn};
 use crate::containers::ContainerRequest;
 use crate::containers::container::RunOptions;
+use crate::containers::record::Record;
 
 /// What the runtime creates in every container.
 pub(super) const RUNTIME_FILES: [&str; 9] = [
@@ -47,13 +49,13 @@ impl StandaloneRunner {
         let turn = entry.live_turn().await?;
         if let Some(run) = entry.run() {
             drop(turn);
-            return tokio::task::spawn_blocking(move || work(run, Vec::new()))
+            return skep_runtime::blocking::spawn(move || work(run, Vec::new()))
                 .await
                 .map_err(Error::failed);
         }
         let tmpfs = tmpfs_targets(&entry.record().mounts);
         let done = match self.create_idle_run(entry).await {
-            Ok(run) => tokio::task::spawn_blocking(move || work(run, tmpfs))
+            Ok(run) => skep_runtime::blocking::spawn(move || work(run, tmpfs))
                 .await
                 .map_err(Error::failed),
             Err(error) => Err(error),
@@ -106,14 +108,19 @@ impl StandaloneRunner {
             .create_run(&request, &self.netd.host_netns(), settings)
             .await?)
     }
+}
 
+impl Shared {
     /// Compares a container's writable layer with its image.
-    pub(crate) async fn changes(&self, entry: &Entry) -> Result<BTreeMap<PathBuf, Change>, Error> {
-        let _turn = entry.live_turn().await?;
-        self.check_root(entry.id, &entry.record()).await?;
-        let (id, store) = (entry.id, self.shared.config.store.clone());
-        let image = entry.record().spec.task.container.image.clone();
-        let compared = tokio::task::spawn_blocking(move || {
+    pub(super) async fn changes(
+        &self,
+        id: TaskId,
+        record: &Record,
+    ) -> Result<BTreeMap<PathBuf, Change>, Error> {
+        self.check_root(id, record).await?;
+        let store = self.config.store.clone();
+        let image = record.spec.task.container.image.clone();
+        let compared = skep_runtime::blocking::spawn(move || {
             let digest = image.digest.ok_or(Error::NoImage(image.name))?;
             let rootfs = store.prepare_rootfs(id, &digest).map_err(Error::failed)?;
             compare(&rootfs.upper, &rootfs.lower).map_err(Error::failed)
@@ -154,7 +161,7 @@ fn names(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
     }
 }
 
-pub(super) fn compare(upper: &PathBuf, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
+fn compare(upper: &PathBuf, lower: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Change>> {
     let mut changes = BTreeMap::new();
     // Each directory, the image's layers that have it, and whether they show through.
     let mut pending = vec![(PathBuf::new(), Vec::from_iter(lower), true)];

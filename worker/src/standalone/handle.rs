@@ -1,4 +1,4 @@
-//! The operations on a container of the registry. The handle knows the owner, so that its callers need not.
+//! The operations on a container of the table. The handle knows the owner, so that its callers need not.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,17 +14,14 @@ use skep_runtime::runtime::Container;
 
 use super::files::Change;
 use super::tasks::TaskContainer;
-use super::{Entry, Error, Found, Phase, Standalone, StopOptions};
+use super::{Entry, Error, Owner, Phase, Standalone, StopOptions, to_its_end};
 
 /// A container of this node.
 pub(crate) struct Handle {
     node: Standalone,
-    owner: Owner,
-}
-
-enum Owner {
-    Task(TaskContainer),
-    User(Arc<Entry>),
+    entry: Arc<Entry>,
+    /// Present if a task owns it.
+    task: Option<TaskContainer>,
 }
 
 /// Whose containers a caller may use.
@@ -44,38 +41,39 @@ pub(crate) enum AttachTarget {
 
 impl Standalone {
     pub(crate) fn handle(&self, reference: &str, access: Access) -> Result<Handle, Error> {
-        let owner = match self.find(reference)? {
-            Found::Standalone(entry) => Owner::User(entry),
-            Found::Task(run) => {
-                let task = self
-                    .task_of(run)
-                    .filter(|_| access == Access::UsersAndTasks);
-                Owner::Task(task.ok_or_else(|| Error::owned_by_task(reference))?)
-            }
-        };
+        let entry = self.shared.table.find(reference, None)?;
+        let task = self.task_of(&entry);
+        let task = task.filter(|_| access == Access::UsersAndTasks);
+        if entry.owner() == Owner::Task && task.is_none() {
+            return Err(Error::owned_by_task(reference));
+        }
         Ok(Handle {
             node: self.clone(),
-            owner,
+            entry,
+            task,
         })
+    }
+
+    /// Sends a signal to a user's container.
+    pub(crate) async fn signal(&self, entry: Arc<Entry>, signal: i32) -> Result<(), Error> {
+        let shared = Arc::clone(&self.shared);
+        to_its_end(async move { shared.signal(&entry, signal).await }).await
     }
 }
 
 impl Handle {
     /// Returns its run. A task keeps that after its exit.
     pub(crate) fn run(&self) -> Option<Container> {
-        match &self.owner {
-            Owner::Task(task) => Some(task.run.clone()),
-            Owner::User(entry) => entry.run(),
-        }
+        self.entry.last_run()
     }
 
     /// Returns false if it was running.
     pub(crate) async fn start(self) -> Result<bool, Error> {
-        match self.owner {
-            Owner::Task(task) => task.start().await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(move |engine| async move { engine.start(&entry).await })
+        let Self { node, entry, task } = self;
+        match task {
+            Some(task) => task.start().await,
+            None => {
+                node.perform(move |engine| async move { engine.start(&entry).await })
                     .await
             }
         }
@@ -83,23 +81,16 @@ impl Handle {
 
     /// Returns false if it was not running.
     pub(crate) async fn stop(self, options: StopOptions) -> Result<bool, Error> {
-        match self.owner {
-            Owner::Task(task) => task.stop(options).await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(move |engine| async move { engine.stop(&entry, options).await })
-                    .await
-            }
-        }
+        to_its_end(async move { self.node.shared.stop(&self.entry, options).await }).await
     }
 
     /// Stops it, and starts it again unless its service replaces it.
     pub(crate) async fn restart(self, options: StopOptions) -> Result<(), Error> {
-        match self.owner {
-            Owner::Task(task) => task.restart(options).await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(move |engine| async move { engine.restart(&entry, options).await })
+        let Self { node, entry, task } = self;
+        match task {
+            Some(task) => to_its_end(task.restart(options)).await,
+            None => {
+                node.perform(move |engine| async move { engine.restart(&entry, options).await })
                     .await
             }
         }
@@ -107,14 +98,14 @@ impl Handle {
 
     /// A task's anonymous volumes are removed with the task, whatever `volumes` says.
     pub(crate) async fn remove(self, force: bool, volumes: bool) -> Result<(), Error> {
-        match self.owner {
-            Owner::Task(task) => task.remove(force).await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(
-                        move |engine| async move { engine.remove(&entry, force, volumes).await },
-                    )
-                    .await
+        let Self { node, entry, task } = self;
+        match task {
+            Some(task) => to_its_end(async move { task.remove(force).await }).await,
+            None => {
+                node.perform(
+                    move |engine| async move { engine.remove(&entry, force, volumes).await },
+                )
+                .await
             }
         }
     }
@@ -124,26 +115,24 @@ impl Handle {
         self,
         request: wire::CommitContainerRequest,
     ) -> Result<Arc<StoredImage>, Error> {
-        match self.owner {
-            Owner::Task(task) => task.commit(request).await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(move |engine| async move { engine.commit(&entry, request).await })
-                    .await
-            }
-        }
+        let Self { node, entry, .. } = self;
+        to_its_end(async move {
+            let _turn = entry.live_turn().await?;
+            let record = node.settings(&entry)?;
+            node.shared.commit(&entry, &record, request).await
+        })
+        .await
     }
 
     /// Compares its writable layer with its image.
     pub(crate) async fn changes(self) -> Result<BTreeMap<PathBuf, Change>, Error> {
-        match self.owner {
-            Owner::Task(task) => task.changes().await,
-            Owner::User(entry) => {
-                self.node
-                    .perform(move |engine| async move { engine.changes(&entry).await })
-                    .await
-            }
-        }
+        let Self { node, entry, .. } = self;
+        to_its_end(async move {
+            let _turn = entry.live_turn().await?;
+            let record = node.settings(&entry)?;
+            node.shared.changes(entry.id, &record).await
+        })
+        .await
     }
 
     pub(crate) async fn rename(self, name: String) -> Result<(), Error> {
@@ -172,7 +161,7 @@ impl Handle {
     }
 
     pub(crate) async fn disconnect(self, used: EndpointConfig) -> Result<(), Error> {
-        if matches!(&self.owner, Owner::Task(task) if task.has_left(&used.network)) {
+        if matches!(&self.task, Some(task) if task.has_left(&used.network)) {
             return Ok(());
         }
         let entry = self.entry(Some(&used)).await?;
@@ -185,19 +174,18 @@ impl Handle {
 
     /// Returns the entry that records a change of its settings, or of its place on `network`.
     async fn entry(&self, network: Option<&EndpointConfig>) -> Result<Arc<Entry>, Error> {
-        match (&self.owner, network) {
-            (Owner::Task(task), Some(used)) => task.entry_for_network(used).await,
-            (Owner::Task(task), None) => task.entry().await,
-            (Owner::User(entry), _) => Ok(Arc::clone(entry)),
+        match (&self.task, network) {
+            (Some(task), Some(used)) => task.entry_for_network(used).await,
+            (Some(task), None) => task.recorded().await,
+            (None, _) => Ok(Arc::clone(&self.entry)),
         }
     }
 
     pub(crate) async fn attach_target(self) -> Result<AttachTarget, Error> {
-        Ok(match self.owner {
-            Owner::Task(task) if task.run.ended().is_none() => AttachTarget::Run(task.run),
-            Owner::Task(task) => AttachTarget::Entry(task.entry().await?),
-            Owner::User(entry) => AttachTarget::Entry(entry),
-        })
+        match self.entry.run().filter(|_| self.task.is_some()) {
+            Some(run) => Ok(AttachTarget::Run(run)),
+            None => self.entry(None).await.map(AttachTarget::Entry),
+        }
     }
 
     /// Runs blocking work on its mounted files. `work` also gets the tmpfs mounts that the next start discards.
@@ -205,34 +193,26 @@ impl Handle {
         self,
         work: impl FnOnce(Container, Vec<PathBuf>) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        match self.owner {
-            Owner::Task(task) if task.run.ended().is_none() => {
-                let done = tokio::task::spawn_blocking(move || work(task.run, Vec::new())).await;
-                done.map_err(|_| Error::shutting_down())
-            }
-            Owner::Task(task) => {
-                self.node
-                    .perform(move |engine| async move {
-                        engine.with_exited_task(&task, Box::new(work)).await
-                    })
-                    .await
-            }
-            Owner::User(entry) => {
-                self.node
-                    .perform(
-                        move |engine| async move { engine.with_run(&entry, Box::new(work)).await },
-                    )
-                    .await
-            }
+        let Self { node, entry, task } = self;
+        if let Some(run) = entry.run().filter(|_| task.is_some()) {
+            let done = skep_runtime::blocking::spawn(move || work(run, Vec::new())).await;
+            return done.map_err(|_| Error::shutting_down());
         }
+        node.perform(move |engine| async move {
+            match task {
+                Some(task) => engine.with_exited_task(&task, Box::new(work)).await,
+                None => engine.with_run(&entry, Box::new(work)).await,
+            }
+        })
+        .await
     }
 
     /// Waits for a condition, and returns the exit code. Nothing that happens after the call is missed.
     pub(crate) fn wait(self, condition: wire::WaitCondition) -> BoxFuture<'static, i32> {
-        let entry = match self.owner {
-            Owner::Task(task) => return Box::pin(task.wait(condition)),
-            Owner::User(entry) => entry,
-        };
+        let Self { entry, task, .. } = self;
+        if let Some(task) = task {
+            return Box::pin(task.wait(condition));
+        }
 
         let exits = entry.status().exits;
         Box::pin(async move {

@@ -2,11 +2,11 @@
 
 use skep_proto::ids::TaskId;
 
-use super::record::Record;
 use super::{Entry, StandaloneRunner, create};
 use crate::containers::health::log::Condition;
 use crate::containers::health::run::{MAX_OUTPUT, outcome, plan, test};
 use crate::containers::health::{Health, PriorHealth};
+use crate::containers::record::Record;
 use crate::node::clock::{Clock, wall_now};
 
 impl StandaloneRunner {

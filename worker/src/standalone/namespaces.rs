@@ -29,7 +29,7 @@ impl StandaloneRunner {
     /// Replaces the names of the containers that a new one joins by their ids, so that a rename does not redirect it.
     pub(super) fn pin_owners(&self, spec: &mut StandaloneSpec) {
         let pin = |reference: &mut String| {
-            if let Ok(entry) = self.shared.registry.entry(reference) {
+            if let Ok(entry) = self.shared.table.find_of_user(reference) {
                 *reference = entry.id.to_string();
             }
         };
@@ -50,8 +50,8 @@ impl StandaloneRunner {
         let mut owners = Vec::new();
         let mut join = |kind: &str, reference: &str, allows: fn(&Container) -> bool| {
             let what = format!("{kind} namespace of container {reference}");
-            let run = match self.shared.registry.find(reference) {
-                Ok(found) => found.run(),
+            let run = match self.shared.table.find(reference, None) {
+                Ok(found) => found.last_run(),
                 Err(error) => {
                     let option = format!("cannot join the {what}");
                     return Err(Error::Conflict(error.in_option(&option)));

@@ -19,7 +19,7 @@ use skep_proto::spec::{PortSpec, Protocol};
 use skep_proto::standalone::{NetworkMode, StandaloneOptions};
 use socket2::{Domain, Socket, Type};
 
-use super::{Entry, Error, Found, StandaloneRunner};
+use super::{Entry, Error, StandaloneRunner};
 use crate::containers::{ContainerRequest, ExecError};
 
 /// Interval between checks whether the agent is gone.
@@ -161,17 +161,11 @@ impl StandaloneRunner {
                 skep_proto::container_id::for_docker(reference)
             ))
         };
-        let found = self.shared.registry.find(reference);
-        let other = match found.map_err(|error| Error::Conflict(error.in_option("--network")))? {
-            Found::Task(container) => Some(container),
-            Found::Standalone(entry) => {
-                request
-                    .addresses
-                    .extend(entry.status().address.map(|it| it.addr()));
-                entry.run()
-            }
-        };
-        let other = other.ok_or_else(not_running)?;
+        let found = self.shared.table.find(reference, None);
+        let other = found.map_err(|error| Error::Conflict(error.in_option("--network")))?;
+        let address = other.status().address;
+        request.addresses.extend(address.map(|it| it.addr()));
+        let other = other.run().ok_or_else(not_running)?;
         let file = other
             .network_namespace()
             .and_then(|path| File::open(path).ok());

@@ -20,11 +20,11 @@ use tokio::time::Instant;
 use tonic::Code;
 
 use super::bridge_table::attachment;
-use super::record::Record;
 use super::{Config, Error, Standalone, StandaloneRunner, warn};
 use crate::cluster::overlay_client::{Grant, grants};
 use crate::containers::ExecError;
-use crate::containers::table::NotFound;
+use crate::containers::error::NotFound;
+use crate::containers::record::Record;
 
 /// How long an operation waits for a leader: longer than an election, and than a session takes after a daemon start.
 pub(super) const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -169,7 +169,7 @@ impl StandaloneRunner {
     /// Finishes the changes of networks that a previous daemon began, and then follows the managers. Never returns.
     pub(super) async fn maintain_endpoints(self: Arc<Self>) {
         self.maintain_overrides().await;
-        for entry in self.shared.registry.with_overrides() {
+        for entry in self.shared.table.recorded() {
             let _turn = entry.turn().await;
             warn(
                 entry.id,
@@ -194,8 +194,8 @@ impl StandaloneRunner {
                 self.all_grants().iter().map(|it| it.container).collect();
             for entry in self
                 .shared
-                .registry
-                .with_overrides()
+                .table
+                .recorded()
                 .iter()
                 .filter(|it| it.run().is_some())
             {
@@ -230,9 +230,11 @@ impl StandaloneRunner {
     }
 
     async fn check_endpoints(&self, id: TaskId) -> Result<(), Error> {
-        let entry = self.shared.registry.of_user(id);
-        let of_task = || self.shared.registry.overrides.lock().get(&id).cloned();
-        let Some(entry) = entry.or_else(of_task) else {
+        let of_task = || {
+            let mut recorded = self.shared.table.recorded().into_iter();
+            recorded.find(|entry| entry.id.to_standalone() == id)
+        };
+        let Some(entry) = self.shared.of_user(id).or_else(of_task) else {
             self.release_overlays(id).await;
             return Ok(());
         };

@@ -9,9 +9,10 @@ use skep_proto::spec::MountSource;
 use skep_proto::standalone::Restart;
 use skep_runtime::runtime::State;
 
-use super::record::{Loaded, Record, Records};
+use super::record::Loaded;
 use super::run::LOST;
-use super::{Config, DIRECTORY, Entry, Error, Phase, Shared, StandaloneRunner, off_runtime, warn};
+use super::{Config, Entry, Error, Owner, Phase, Shared, StandaloneRunner, off_runtime, warn};
+use crate::containers::record::Record;
 use crate::node::clock::wall_now;
 
 /// Whether a container that does not run is started when the daemon starts.
@@ -62,15 +63,15 @@ fn check_storage(config: &Config, found: &mut BTreeMap<TaskId, Loaded>) -> Resul
 impl StandaloneRunner {
     pub(super) fn open(shared: Arc<Shared>) -> BoxFuture<'static, Result<Arc<Self>, Error>> {
         Box::pin(async move {
-            let config = shared.config.clone();
+            let (config, table) = (shared.config.clone(), shared.table.clone());
             let netd = config.network.open(&config.exec_root).await;
             let netd = netd.map_err(Error::failed)?;
             let (exec, records, found, bridges) = off_runtime(move || {
-                let records = Records(config.data_root.join(DIRECTORY).join("records"));
+                let records = config.records(Owner::User);
                 let mut found = records.load().map_err(Error::failed)?;
                 check_storage(&config, &mut found)?;
                 let bridges = config.load_bridges().map_err(Error::failed)?;
-                Ok((config.open_exec()?, records, found, bridges))
+                Ok((config.open_exec(table)?, records, found, bridges))
             })
             .await?;
             exec.recover_runs().await?;
@@ -121,16 +122,11 @@ impl StandaloneRunner {
         {
             record.history.restarts = 0;
         }
-        let (was_running, entry) = (record.history.running, Entry::new(id, record));
+        let was_running = record.history.running;
+        let entry = self.shared.table.add_record(id, record, None);
         // A namespace is not freed by itself, and a start may have been interrupted before it was recorded.
         let has_network = was_running || self.netd.has_netns(id);
         entry.change(|it| it.has_network = has_network);
-        self.shared
-            .registry
-            .names
-            .lock()
-            .insert(entry.record().name.clone(), id);
-        self.shared.registry.insert(&entry);
         let is_settled = !has_network && run.is_none();
         let Some(run) = run.filter(|_| was_running) else {
             return self.recover_stopped(entry, is_settled);
@@ -195,8 +191,8 @@ mod tests {
     use skep_proto::spec::{ContainerSpec, TaskSpec};
     use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
 
-    use super::super::record::History;
     use super::*;
+    use crate::containers::record::History;
 
     #[test]
     fn only_always_overrides_a_stop_when_the_daemon_starts() {

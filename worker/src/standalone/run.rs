@@ -6,12 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use skep_runtime::runtime::{Container, Ended, TerminalSize};
 
 use super::overlays::LEADER_TIMEOUT;
-use super::record::Record;
-use super::{
-    Entry, Error, NOT_STARTED, Phase, StandaloneRunner, Status, create, off_runtime, warn,
-};
+use super::{Entry, Error, Phase, StandaloneRunner, Status, create, off_runtime, warn};
 use crate::containers::ExecError;
 use crate::containers::container::RunOptions;
+use crate::containers::error::NOT_STARTED;
+use crate::containers::record::Record;
 use crate::containers::table::has_oom_kills;
 use crate::node::clock::wall_now;
 use crate::volumes::Volumes;
@@ -76,7 +75,7 @@ impl StandaloneRunner {
             return Err(Error::shutting_down());
         }
         entry.change(|it| {
-            it.keeps = false;
+            it.is_restarted = false;
             it.short_runs = if by_policy { it.short_runs } else { 0 };
             let history = &mut it.record_mut().history;
             history.stopped = false;
@@ -160,7 +159,7 @@ impl StandaloneRunner {
         let history = &mut record.history;
         (history.running, history.started_ms) = (true, wall_now().unix_millis());
         history.env = run.env().to_vec();
-        self.save(id, record.clone()).await?;
+        self.shared.save(id, record.clone()).await?;
         let clients = std::mem::take(&mut *entry.clients.lock());
         for client in clients {
             client.connect(&run).await;
@@ -173,7 +172,7 @@ impl StandaloneRunner {
     pub(super) fn supervise(self: &Arc<Self>, entry: &Arc<Entry>, run: Container) {
         let (engine, entry) = (Arc::clone(self), Arc::clone(entry));
         self.spawn(Box::pin(async move {
-            let watch = engine.exec.oom_watch();
+            let watch = engine.shared.table.oom_watch();
             let report_oom = || engine.shared.publish(&entry, "oom");
             let ended = tokio::select! {
                 biased;
@@ -207,7 +206,7 @@ impl StandaloneRunner {
     /// Removes a container that has ended, or saves its end and schedules its restart.
     pub(super) async fn after_end(self: &Arc<Self>, entry: &Arc<Entry>) {
         let (id, status) = (entry.id, entry.status());
-        if status.record.spec.options.auto_remove && !status.keeps {
+        if status.record.spec.options.auto_remove && !status.is_restarted {
             let removed = self.remove_stopped(entry, true).await;
             if removed.is_err() {
                 self.remove_later(entry);
@@ -215,7 +214,7 @@ impl StandaloneRunner {
             return warn(id, "cannot remove a container; retrying", removed);
         }
         // On a full disk the run stays, since it has the exit code for the next daemon.
-        match self.save(id, Record::clone(&status.record)).await {
+        match self.shared.save(id, Record::clone(&status.record)).await {
             Ok(()) => warn(id, "cannot delete a run", self.exec.delete_run(id).await),
             failed => warn(id, "cannot record an exit", failed),
         }

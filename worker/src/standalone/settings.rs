@@ -11,7 +11,7 @@ use skep_proto::spec::{HealthCheck, HealthTest, MountSource, Protocol};
 use skep_proto::standalone::{CGROUPNS_LABEL, StandaloneSpec};
 
 use super::Config;
-use super::record::Record;
+use crate::containers::record::Record;
 
 impl Config {
     fn image_of(&self, record: &Record) -> Option<Arc<StoredImage>> {
@@ -45,7 +45,7 @@ pub(super) fn set_variables(all: &mut Vec<String>, entries: &[String]) {
     }
 }
 
-pub(super) fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConfig {
+fn merge(mut config: ImageConfig, spec: &StandaloneSpec) -> ImageConfig {
     let container = &spec.task.container;
     if !container.entrypoint.is_empty() {
         (config.entrypoint, config.cmd) = (container.entrypoint.clone(), Vec::new());

@@ -1,134 +1,92 @@
-//! The operations that Docker's clients request on the container of a task. The agent only sees the container exit, and
-//! the service's restart policy decides what follows.
+//! What differs for the container of a task, on which Docker's clients may request any operation. The agent only sees the
+//! container exit, and the service's restart policy decides what follows.
 
 mod exited;
 mod overrides;
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
-use skep_image::{ImageConfig, StoredImage};
+use skep_image::StoredImage;
 use skep_proto::assignment::{AssignedTask, Assignment};
 use skep_proto::expand::TemplateContext;
-use skep_proto::ids::TaskId;
+use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::{RestartCondition, TaskSpec};
-use skep_proto::standalone::StandaloneSpec;
 use skep_proto::wire::{self, WireId};
-use skep_runtime::runtime::{Container, State};
+use skep_runtime::runtime::Container;
+use tokio::sync::watch;
 
-use super::control::{KILL, end};
-use super::events::record_event;
-use super::files::{Change, compare};
-use super::registry::TaskSources;
-use super::{Error, Found, Standalone, StopOptions, commit, off_runtime, settings, warn};
-use crate::containers::table::Containers;
+use super::control::is_active;
+use super::{Entry, Error, Owner, Shared, Standalone, StopOptions, off_runtime, warn};
+use crate::cluster::report::Outbox;
+use crate::containers::record::Record;
+
+/// What the node knows of its tasks besides their containers.
+#[derive(Clone)]
+pub(crate) struct TaskSources {
+    pub(crate) node: NodeId,
+    pub(crate) assignment: watch::Receiver<Option<Arc<Assignment>>>,
+    pub(crate) outbox: Arc<Outbox>,
+}
 
 /// The container of a task.
 pub(crate) struct TaskContainer {
-    pub(crate) run: Container,
     id: TaskId,
-    table: Containers,
+    entry: Arc<Entry>,
+    run: Container,
     sources: TaskSources,
     node: Standalone,
 }
 
+impl Shared {
+    pub(super) fn task_sources(&self) -> Option<TaskSources> {
+        self.task_sources.lock().clone()
+    }
+}
+
 impl Standalone {
-    /// Adds the events of the tasks' containers to those of the standalone ones.
-    pub(crate) fn observe_tasks(
-        &self,
-        sources: TaskSources,
-        attributes: impl Fn(&Container) -> BTreeMap<String, String> + Send + Sync + 'static,
-    ) {
-        let assignment = sources.assignment.clone();
-        *self.shared.registry.task_sources.lock() = Some(sources);
-        let shared = Arc::downgrade(&self.shared);
-        self.shared
-            .registry
-            .tasks
-            .lock()
-            .observe(Box::new(move |run, action, details| {
-                let Some(shared) = shared.upgrade() else {
-                    return;
-                };
-                let mut all = attributes(run);
-                all.extend(
-                    shared
-                        .registry
-                        .overrides_of(run.id())
-                        .map(|it| ("name".to_owned(), it.record().name.clone())),
-                );
-                record_event(&shared.events, run.id().to_owned(), action, all, details);
-                let action = match action {
-                    "start" => "connect",
-                    "die" => "disconnect",
-                    _ => return,
-                };
-                let Some((assignment, id)) = assignment.borrow().clone().zip(run.id().parse().ok())
-                else {
-                    return;
-                };
-                let own = assignment
-                    .tasks
-                    .get(&id)
-                    .map_or(&[][..], |it| &it.attachments);
-                let networks = assignment.view.networks.iter();
-                for network in networks.filter(|it| own.iter().any(|own| own.network == it.id)) {
-                    shared.publish_network(
-                        network.id,
-                        ("overlay", network.name.clone()),
-                        action,
-                        Some(id),
-                    );
-                }
-            }));
+    pub(crate) fn set_task_sources(&self, sources: Option<TaskSources>) {
+        *self.shared.task_sources.lock() = sources;
     }
 
     /// Returns what the managers last assigned to this node, unless it has left their cluster.
     pub(super) fn assignment(&self) -> Option<Arc<Assignment>> {
-        let assignment = self
-            .shared
-            .registry
-            .task_sources
-            .lock()
-            .as_ref()?
-            .assignment
-            .clone();
+        let assignment = self.shared.task_sources()?.assignment;
         assignment.has_changed().ok()?;
         assignment.borrow().clone()
     }
 
     /// Finds a container if it is a task's.
     pub(crate) fn task(&self, reference: &str) -> Option<TaskContainer> {
-        let Ok(Found::Task(run)) = self.find(reference) else {
-            return None;
-        };
-        self.task_of(run)
+        self.task_of(&self.shared.table.find(reference, None).ok()?)
     }
 
-    pub(super) fn task_of(&self, run: Container) -> Option<TaskContainer> {
-        let sources = self.shared.registry.task_sources.lock().clone()?;
+    pub(super) fn task_of(&self, entry: &Arc<Entry>) -> Option<TaskContainer> {
         Some(TaskContainer {
-            sources,
-            id: run.id().parse().ok()?,
-            run,
-            table: self.shared.registry.tasks.lock().clone(),
+            id: entry.id,
+            entry: Arc::clone(entry),
+            run: entry.held().filter(|_| entry.owner() == Owner::Task)?,
+            sources: self.shared.task_sources()?,
             node: self.clone(),
         })
+    }
+
+    /// Returns a record with all settings of a container. A task has them from its service.
+    pub(crate) fn settings(&self, entry: &Arc<Entry>) -> Result<Arc<Record>, Error> {
+        if entry.owner() == Owner::User {
+            return Ok(entry.record());
+        }
+        let name = entry.record().name.clone();
+        let removed = || Error::Conflict(format!("container {name} is being removed"));
+        let task = self.task_of(entry).ok_or_else(removed)?;
+        let mut record = Record::new(name, task.spec()?, Default::default());
+        record.history.command = task.run.command().to_vec();
+        Ok(record.into())
     }
 }
 
 impl TaskContainer {
     fn conflict(&self, reason: &str) -> Error {
         Error::Conflict(format!("container {} {reason}", self.id))
-    }
-
-    async fn is_running(&self) -> Result<bool, Error> {
-        Ok(self.run.ended().is_none()
-            && matches!(
-                self.run.state().await.map_err(Error::failed)?,
-                State::Running
-            ))
     }
 
     fn assigned(&self) -> Result<Arc<AssignedTask>, Error> {
@@ -186,60 +144,30 @@ impl TaskContainer {
             // A refusal must not leave it stopped.
             self.standalone_spec().await?;
         }
-        if condition == RestartCondition::OnFailure && self.is_running().await? {
-            self.table.restarted().insert(self.id);
+        if condition == RestartCondition::OnFailure && is_active(&self.entry).await? {
+            self.entry.change(|status| status.is_restarted = true);
         }
-        let is_replaced = self.stop(options).await? && condition != RestartCondition::None;
+        let was_running = self.node.shared.stop(&self.entry, options).await?;
+        let is_replaced = was_running && condition != RestartCondition::None;
         if !is_replaced {
             self.start().await?;
         }
         Ok(())
     }
 
-    /// Returns false if it was not running.
-    pub(crate) async fn stop(&self, options: StopOptions) -> Result<bool, Error> {
-        self.halt(options, true).await
-    }
-
-    async fn halt(&self, options: StopOptions, is_stop: bool) -> Result<bool, Error> {
-        if !self.is_running().await? {
-            return Ok(false);
-        }
-        let (run, table) = (self.run.clone(), self.table.clone());
-        // The kill follows the grace period even if the client has left.
-        let ended = tokio::spawn(async move {
-            let (run, table) = (&run, &table);
-            let send = |signal| async move {
-                table
-                    .signal(run, signal, is_stop)
-                    .await
-                    .map_err(Error::failed)
-            };
-            end(run, options, send).await?;
-            table.wait(run).await;
-            Ok(true)
-        });
-        ended.await.map_err(Error::failed)?
-    }
-
     /// Deletes the container and its log, and frees its image. Its files and volumes are released with the task.
     pub(crate) async fn remove(&self, force: bool) -> Result<(), Error> {
-        if force {
-            self.halt(KILL, false).await?;
-        }
-        if self.is_running().await? {
-            return Err(
-                self.conflict("is running; stop the container before removing it, or use --force")
-            );
-        }
+        let _turn = self.node.shared.turn_to_remove(&self.entry, force).await?;
         if self.run.ended().is_none() {
             return Err(self
                 .conflict("belongs to a task that is about to start; change its service instead"));
         }
-        self.table.keep_log(&self.run).await;
+        let table = &self.node.shared.table;
+        table.keep_log(self.id, &self.run).await;
         self.run.delete().await.map_err(Error::failed)?;
-        self.table.mark_removed(&self.run);
-        if let Some(entry) = self.node.overrides_of(self.run.id()) {
+        table.mark_removed(&self.entry);
+        if self.entry.is_recorded() {
+            let entry = Arc::clone(&self.entry);
             self.node
                 .perform(move |engine| async move { engine.forget_overrides(&entry).await })
                 .await?;
@@ -265,12 +193,13 @@ impl TaskContainer {
             let removal = condition == wire::WaitCondition::Removed;
             while let Some(found) = self
                 .node
-                .find(self.run.id())
+                .containers()
+                .find(self.run.id(), None)
                 .ok()
                 .filter(|_| awaits_start || removal)
             {
-                if let Found::Standalone(entry) = found {
-                    return entry
+                if found.owner() == Owner::User {
+                    return found
                         .until(|it| awaits_start && it.exits > 0)
                         .await
                         .record
@@ -297,51 +226,9 @@ impl TaskContainer {
             task.container = context.container(&assigned.spec.container)?;
         }
         task.container.image.digest = Some(self.image()?.digest);
-        if let Some(entry) = self.node.overrides_of(self.run.id()) {
-            overrides::copy_resources(&entry.record().spec.task, &mut task);
+        if self.entry.is_recorded() {
+            overrides::copy_resources(&self.entry.record().spec.task, &mut task);
         }
         Ok(task)
-    }
-
-    /// Returns its spec, and the configuration that results with its image's.
-    pub(crate) fn settings(&self) -> Result<(TaskSpec, ImageConfig), Error> {
-        let image = self.image()?;
-        let spec = StandaloneSpec {
-            task: self.spec()?,
-            options: Default::default(),
-        };
-        let config = settings::merge(image.config.clone(), &spec);
-        Ok((spec.task, config))
-    }
-
-    /// Compares its writable layer with its image.
-    pub(crate) async fn changes(&self) -> Result<BTreeMap<PathBuf, Change>, Error> {
-        let (id, store, image) = (self.id, self.node.config().store.clone(), self.image()?);
-        let compared = tokio::task::spawn_blocking(move || {
-            let rootfs = store
-                .prepare_rootfs(id, &image.digest)
-                .map_err(Error::failed)?;
-            compare(&rootfs.upper, &rootfs.lower).map_err(Error::failed)
-        });
-        compared.await.map_err(Error::failed)?
-    }
-
-    pub(crate) async fn commit(
-        &self,
-        request: wire::CommitContainerRequest,
-    ) -> Result<Arc<StoredImage>, Error> {
-        let (task, inherited) = self.settings()?;
-        let source = commit::Source {
-            id: self.id,
-            name: self.run.id(),
-            image: task.container.image,
-            command: self.run.command(),
-            inherited,
-            run: self.run.ended().is_none().then(|| self.run.clone()),
-        };
-        let image = source.commit(&self.node.config().store, &request).await?;
-        self.table
-            .publish(&self.run, "commit", &commit::details(&image, request));
-        Ok(image)
     }
 }

@@ -6,9 +6,9 @@ use skep_proto::standalone::{Restart, StandaloneSpec};
 use skep_proto::validate::{self, Invalid};
 
 use super::create::request;
-use super::record::Record;
 use super::{Entry, Error, Phase, StandaloneRunner, warn};
 use crate::containers::ExecError;
+use crate::containers::record::Record;
 
 fn refused(error: ExecError) -> Error {
     Error::Invalid(Invalid {

@@ -36,7 +36,7 @@ impl Volumes {
 
         let copies = timeout(QUERY_TIMEOUT, async { own_copies(leader.await?).await }).await;
         let (this, copies) = (self.clone(), copies.ok().flatten());
-        let users = tokio::task::spawn_blocking(move || {
+        let users = skep_runtime::blocking::spawn(move || {
             let users = names.into_iter().map(|name| {
                 let copy = copies.as_ref().and_then(|copies| copies.get(&name));
                 let users = this.users_without_container(&name, copy);

@@ -55,8 +55,11 @@ pub(super) fn run(
         unconfirmed: BTreeMap::new(),
     };
     let probing = disk_probe::run(config.data_root.clone(), Arc::clone(outbox));
-    let trimming =
-        super::log_retention::run(exec.shared(), store.clone(), config.data_root.clone());
+    let trimming = super::log_retention::run(
+        exec.table().clone(),
+        store.clone(),
+        config.data_root.clone(),
+    );
     Box::pin(async move {
         tokio::join!(adopting, collector.run(), probing, trimming);
     })

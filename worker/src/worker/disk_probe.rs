@@ -40,7 +40,7 @@ pub(crate) async fn run(data_root: PathBuf, outbox: Arc<Outbox>) {
     loop {
         let started = Instant::now();
         let root = data_root.clone();
-        let written = tokio::task::spawn_blocking(move || write(&root, file));
+        let written = skep_runtime::blocking::spawn(move || write(&root, file));
         let written = async { written.await.map_err(io::Error::other).flatten() };
         file = judge(written, TIMEOUT, &outbox).await;
         outbox.set_slow_disk(writes.note(started.elapsed()));

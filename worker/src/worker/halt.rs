@@ -22,7 +22,7 @@ impl Worker {
     /// Stops the tasks as a drain does: they are withdrawn from all nodes before they get their stop signal. No task starts
     /// afterwards. It ends in bounded time, also without a leader.
     pub fn stop_tasks(&self) -> BoxFuture<'static, ()> {
-        let containers = self.containers().all();
+        let containers = self.containers().tasks();
         let grace = containers.iter().map(|it| self.grace_of(it)).max();
         let agent = Arc::clone(&self.agent);
         Box::pin(async move { agent.stop_tasks(grace.unwrap_or_default()).await })
@@ -40,7 +40,7 @@ impl Worker {
         let on_disk = exec.on_block_devices().await;
         let assignment = self.agent.assignment().borrow().clone().unwrap_or_default();
         let is_fenced = |task| assignment.tasks.get(&task).is_some_and(|it| it.spec.fenced);
-        let containers = self.containers().all().into_iter();
+        let containers = self.containers().tasks().into_iter();
         let (first, rest) = containers.partition(|it| {
             task_of(it).is_some_and(|task| on_disk.contains(&task) || is_fenced(task))
         });

@@ -39,7 +39,7 @@ pub(super) async fn run(table: Containers, store: Store, data_root: PathBuf) {
     loop {
         skep_proto::tick::wait(INTERVAL).await;
         // This fails only while the daemon stops.
-        drop(tokio::task::spawn_blocking(trim.clone()).await);
+        drop(skep_runtime::blocking::spawn(trim.clone()).await);
     }
 }
 

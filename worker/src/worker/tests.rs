@@ -78,6 +78,7 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
             address: loopback(),
             dial: plain_dial(),
             worn: Arc::new(|| None),
+            containers: Default::default(),
             volumes: Worker::open_volumes(&directory.path().join("data")).unwrap(),
             again: Arc::new(|| std::io::Error::other("not in a test")),
             aside: false,
@@ -99,20 +100,17 @@ fn a_worker_runs_what_it_is_assigned_and_a_new_daemon_continues() {
         drop(session);
         worker.shutdown().await;
 
-        let worker = Worker::start(config, store.clone(), NodeNetwork::default())
-            .await
-            .unwrap();
+        // The table outlives a worker, and the next one finds the container again.
+        let worker = Worker::start(config, store.clone(), NodeNetwork::default());
+        let worker = worker.await.unwrap();
+        assert_eq!(worker.containers().counts(None).running, 1);
         let (mut session, hello_again) = manager.greet(&[]).await;
         assert_eq!(hello_again.held.unwrap().index, 1);
         assert_eq!(hello_again.images.unwrap().digests.len(), 1);
         let number = session.reported(TaskState::Running).await;
         session.commit(number).await;
-        assert_eq!(
-            session
-                .whole(2, &assignment(2, vec![hello(TaskState::Shutdown)]))
-                .await,
-            ""
-        );
+        let stopped = assignment(2, vec![hello(TaskState::Shutdown)]);
+        assert_eq!(session.whole(2, &stopped).await, "");
         let number = session.reported(TaskState::Shutdown).await;
         session.commit(number).await;
         assert_eq!(

@@ -109,7 +109,7 @@ fn interfaces() -> Vec<(Mac, IpAddr)> {
 /// with. Once true it stays true: managers have forgotten the old address and would not find the machine there again.
 pub(super) async fn has_moved(joined: IpAddr, db: &Db) -> bool {
     let held = db.clone();
-    let known = tokio::task::spawn_blocking(move || held.has_moved()).await;
+    let known = skep_runtime::blocking::spawn(move || held.has_moved()).await;
     if matches!(known, Ok(Ok(true))) {
         return true;
     }

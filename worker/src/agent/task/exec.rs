@@ -269,7 +269,7 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
             return Ok(());
         }
         let attached =
-            tokio::time::timeout(CLIENT_TIMEOUT, self.shared().until_attached(&container)).await;
+            tokio::time::timeout(CLIENT_TIMEOUT, self.table().until_attached(&container)).await;
         attached.map_err(|_| ExecError::new("the client of this run did not attach"))
     }
 
@@ -326,14 +326,14 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
 
     async fn next_pause(&self, task: TaskId) {
         match self.container(task) {
-            Ok(container) => self.shared().next_pause(&container).await,
+            Ok(container) => self.table().next_pause(&container).await,
             Err(_) => std::future::pending().await,
         }
     }
 
     async fn oom_kill(&self, task: TaskId) {
         match self.container(task) {
-            Ok(container) => self.shared().oom_watch().first_kill(&container).await,
+            Ok(container) => self.table().oom_watch().first_kill(&container).await,
             Err(_) => std::future::pending().await,
         }
     }
@@ -381,8 +381,8 @@ impl<S: Source + 'static> TaskRuntime for ContainerManager<S> {
     fn health_changed(&self, task: TaskId, is_healthy: bool) {
         let status = if is_healthy { "healthy" } else { "unhealthy" };
         if let Ok(container) = self.container(task) {
-            self.shared()
-                .publish(&container, &format!("health_status: {status}"), &[]);
+            self.table()
+                .publish_run(&container, &format!("health_status: {status}"));
         }
     }
 

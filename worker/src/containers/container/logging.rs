@@ -9,7 +9,7 @@ use skep_proto::log::{LogConfig, LogSubject};
 use skep_runtime::bundle::ContainerPlan;
 
 use crate::containers::forward::Settings;
-use crate::containers::table::with_docker_labels;
+use crate::containers::labels::with_docker_labels;
 use crate::containers::{ContainerRequest, ExecError};
 
 /// Returns the attributes that the supervisor writes with each line. If there is a collector, they are saved for the

@@ -44,7 +44,7 @@ impl<S: Source + 'static> ContainerManager<S> {
             }
             State::Ended(ended) => (RecoveredStage::Ended(exit(&ended)), ended.at),
         };
-        self.containers().insert(task, container.clone());
+        self.containers.add_run(task, &container);
         self.forward_log(task, &container);
         let sources = container.mounts().iter();
         let sources: Vec<&Path> = sources.filter_map(|it| it.source.as_deref()).collect();
@@ -107,7 +107,8 @@ impl<S: Source + 'static> ContainerManager<S> {
     /// Deals with the files and volumes of tasks that have no container. Where one may have run, only its record is lost or its
     /// removal was cut off. It is returned as ended then, and its files stay until the task is to be removed.
     async fn sweep(&self) -> Result<Vec<RecoveredContainer>, ExecError> {
-        let known: BTreeSet<TaskId> = self.containers().keys().copied().collect();
+        let runs = self.containers.runs();
+        let known: BTreeSet<TaskId> = runs.iter().flat_map(|run| run.id().parse()).collect();
         let (store, volumes) = (self.store.clone(), self.volumes.clone());
         let (own, placeholders) = (self.files.clone(), self.placeholders.clone());
         off_runtime(move || {

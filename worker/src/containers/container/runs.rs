@@ -12,7 +12,6 @@ use skep_runtime::bundle::{Bundle, RootSource};
 use skep_runtime::runtime::Container;
 
 use super::{ContainerManager, chain, files, mounts, off_runtime};
-use crate::containers::table::OomWatch;
 use crate::containers::{ContainerRequest, ExecError};
 use crate::volumes::VolumeRequest;
 
@@ -91,7 +90,7 @@ impl<S: Source + 'static> ContainerManager<S> {
         };
         let container = self.make(request, image, netns, connect).await?;
         self.forward_log(request.id, &container);
-        self.containers().insert(request.id, container.clone());
+        self.containers.add_run(request.id, &container);
 
         let (directory, domain) = (self.files.clone(), options.container.domainname);
         if !domain.is_empty() {
@@ -100,17 +99,12 @@ impl<S: Source + 'static> ContainerManager<S> {
         Ok(container)
     }
 
-    /// Returns the watch for the OOM kills in the runs.
-    pub(crate) fn oom_watch(&self) -> &OomWatch {
-        self.containers.oom_watch()
-    }
-
     /// Kills and deletes a container's run, if it has one. Its log stays, and is still sent to its collector.
     pub(crate) async fn delete_run(&self, id: TaskId) -> Result<(), ExecError> {
         if let Ok(container) = self.container(id) {
             container.delete().await.map_err(chain)?;
             self.forwarders.complete(id);
-            self.containers.forget(id);
+            self.containers.remove_run(id);
         }
         Ok(())
     }
@@ -142,7 +136,7 @@ impl<S: Source + 'static> ContainerManager<S> {
                 self.placeholders.recover(id);
                 super::volumes::restore_writer(&self.volumes, id, &container);
                 self.forward_log(id, &container);
-                self.containers().insert(id, container);
+                self.containers.add_run(id, &container);
             }
         }
         Ok(())

@@ -67,7 +67,8 @@ impl Rig {
         let files = self.directory.path().join("files");
         let volumes = Volumes::open(&self.directory.path().join("volumes")).unwrap();
         let registries = Registries::default();
-        ContainerManager::open(store, nobody, registries, self.runtime(), files, volumes).unwrap()
+        let (runtime, table) = (self.runtime(), Containers::default());
+        ContainerManager::open(store, nobody, registries, runtime, files, volumes, table).unwrap()
     }
 
     /// Nothing is left of any container.
@@ -158,7 +159,7 @@ async fn an_unstarted_container_can_be_killed() {
         .unwrap();
     exec.kill(TASK).await.unwrap();
     assert_eq!(ended(&exec).await.code, Some(137));
-    assert_eq!(exec.shared().counts().running, 0);
+    assert_eq!(exec.table().counts(None).running, 0);
     exec.remove(TASK).await.unwrap();
     rig.is_empty();
 }

@@ -13,8 +13,9 @@ use tonic::{Status, Streaming};
 
 use super::exec::{QUEUE_LEN, Sender, copy, send_output, terminal_size};
 use super::response::ResponseStream;
+use crate::containers::entry::Entry;
+use crate::containers::error::Error;
 use crate::containers::table::Containers;
-use crate::standalone::{Entry, Error};
 
 pub(super) type Inputs = tonic::codegen::BoxStream<wire::ExecInput>;
 

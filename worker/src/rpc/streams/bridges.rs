@@ -8,7 +8,7 @@ use skep_proto::wire::{self, WireId};
 use tonic::{Request, Response, Status};
 
 use super::StandaloneService;
-use crate::standalone::Error;
+use crate::containers::error::Error;
 
 type Done = Result<Response<wire::ExecNothing>, Status>;
 

@@ -34,7 +34,7 @@ impl StreamServer {
             .list(Request::new(wire::ListContainersRequest {}))
             .await?;
         let runs = self.containers.runs();
-        let read = tokio::task::spawn_blocking(move || {
+        let read = skep_runtime::blocking::spawn(move || {
             let runs = BTreeMap::from_iter(runs.iter().map(|it| (it.id(), it)));
             let (mut families, memory) = (Families::default(), procfs::total_memory());
             let cores = std::thread::available_parallelism().map_or(1, usize::from);

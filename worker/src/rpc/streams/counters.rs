@@ -21,7 +21,7 @@ impl ContainerCounters for StreamServer {
             return Err(Status::failed_precondition("the container is not running"));
         }
 
-        let read = tokio::task::spawn_blocking(move || read(&container)).await;
+        let read = skep_runtime::blocking::spawn(move || read(&container)).await;
         read.map(Response::new)
             .map_err(|_| Status::unavailable("the daemon is shutting down"))
     }

@@ -1,5 +1,7 @@
 //! Describes a standalone container for listing and inspection.
 
+use std::sync::Arc;
+
 use skep_image::ImageConfig;
 use skep_netd::names::Mac;
 use skep_proto::endpoint::BRIDGE_ID;
@@ -10,7 +12,8 @@ use skep_proto::standalone::{BRIDGE, NetworkMode};
 use skep_proto::wire::{self, WireId};
 
 use super::details;
-use crate::standalone::{Entry, Found, Phase, Standalone, Status};
+use crate::containers::entry::{Entry, Phase, Status};
+use crate::standalone::Standalone;
 
 pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> wire::ContainerEntry {
     let (status, run) = (entry.status(), entry.run());
@@ -19,7 +22,7 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> wire::ContainerEn
         Phase::Running(run) if run.group().is_frozen() => wire::ContainerState::Paused,
         Phase::Running(_) => wire::ContainerState::Running,
         Phase::Restarting => wire::ContainerState::Restarting,
-        _ if history.started_ms == 0 && entry.damage.is_none() => wire::ContainerState::Created,
+        _ if history.started_ms == 0 && entry.damage().is_none() => wire::ContainerState::Created,
         _ => wire::ContainerState::Exited,
     };
     let ports = record
@@ -45,9 +48,9 @@ pub(super) fn entry(standalone: &Standalone, entry: &Entry) -> wire::ContainerEn
         exit_code: has_ended.then_some(history.exit_code),
         ended_ms: history.ended_ms,
         reason: if has_ended {
-            entry.damage.as_ref().unwrap_or(&history.error).clone()
+            entry.damage().unwrap_or(&history.error).clone()
         } else {
-            entry.damage.clone().unwrap_or_default()
+            entry.damage().cloned().unwrap_or_default()
         },
         image: container.image.name.clone(),
         command: history.command.clone(),
@@ -103,7 +106,12 @@ pub(super) fn inspect(standalone: &Standalone, found: &Entry) -> wire::InspectCo
 
 /// Gives the container of a task the name and the networks that a user has given it.
 pub(super) fn add_overrides(standalone: &Standalone, shown: &mut wire::ContainerEntry) {
-    if let Some(entry) = standalone.overrides_of(&shown.id) {
+    let entry = shown
+        .id
+        .parse()
+        .ok()
+        .and_then(|id| standalone.containers().get(id));
+    if let Some(entry) = entry.filter(|entry| entry.is_recorded()) {
         let status = entry.status();
         shown.name.clone_from(&status.record.name);
         if !status.record.spec.options.endpoints.is_empty() {
@@ -121,22 +129,14 @@ fn inherit(container: &mut ContainerSpec, config: &ImageConfig) {
 /// Gives the spec of a response what Docker's `Config` has: the container's own settings, completed by the image's.
 pub(super) fn add_image_settings(
     standalone: &Standalone,
-    found: &Found,
+    entry: &Arc<Entry>,
     response: &mut wire::InspectContainerAnswer,
 ) {
-    let settings = match found {
-        Found::Task(run) => standalone.task(run.id()).and_then(|it| it.settings().ok()),
-        Found::Standalone(entry) => {
-            let record = entry.record();
-            Some((
-                record.spec.task.clone(),
-                standalone.config().effective_config(&record),
-            ))
-        }
-    };
-    let Some((mut task, mut config)) = settings else {
+    let Ok(record) = standalone.settings(entry) else {
         return;
     };
+    let mut task = record.spec.task.clone();
+    let mut config = standalone.config().effective_config(&record);
     inherit(&mut task.container, &config);
     let own = &mut task.container.env;
     config.env.retain(|it| !own.contains(it));

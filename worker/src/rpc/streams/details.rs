@@ -12,8 +12,8 @@ use skep_proto::spec::PublishMode;
 use skep_proto::wire::{self, WireId};
 use tokio::sync::watch;
 
-use super::labels;
 use crate::containers::health::log::{CheckRun, Condition, HealthLog, HealthRecord};
+use crate::containers::labels;
 use crate::volumes::Volumes;
 use skep_runtime::runtime::{Container, Mounted};
 

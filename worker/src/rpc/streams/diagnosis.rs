@@ -71,7 +71,7 @@ fn plan(request: wire::DiagnoseNetworkRequest) -> Result<ProbePlan, WireError> {
 }
 
 async fn blocked_forwarding() -> Option<(String, String)> {
-    match tokio::task::spawn_blocking(|| firewall::read(&[]))
+    match skep_runtime::blocking::spawn(|| firewall::read(&[]))
         .await
         .ok()?
     {

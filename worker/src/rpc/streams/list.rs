@@ -1,16 +1,11 @@
-//! Lists and inspects containers, and signals, pauses and unpauses them.
+//! Lists and inspects the containers of tasks.
 
-use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use skep_proto::ids::NodeId;
 use skep_proto::wire;
-use skep_proto::wire::container_act_request::What;
 
 use super::details::{self, ContainerDetails, Sources};
 use crate::containers::request::NAME;
-use crate::containers::table::Containers;
-use skep_proto::error::with_causes;
 use skep_runtime::runtime::{Container, State};
 
 /// Describes the containers of tasks.
@@ -103,55 +98,4 @@ async fn entry(container: &Container, about: ContainerDetails) -> wire::Containe
         ports: about.ports,
         standalone: None,
     }
-}
-
-/// Signals, pauses or unpauses a container. Returns the reason on failure.
-pub(super) async fn act(container: &Container, what: &What) -> Result<(), String> {
-    if container.ended().is_some() {
-        return Err("the container is not running".into());
-    }
-    let group = container.group().clone();
-    let frozen = match what {
-        What::Signal(signal) => {
-            let sent = container.kill(*signal).await;
-            return sent.map_err(|error| with_causes(&error));
-        }
-        What::Pause(_) if group.is_frozen() => return Err("the container is paused already".into()),
-        What::Unpause(_) if !group.is_frozen() => return Err("the container is not paused".into()),
-        What::Pause(_) => true,
-        What::Unpause(_) => false,
-    };
-    let set = tokio::task::spawn_blocking(move || group.set_frozen(frozen)).await;
-    let set = set.map_err(|_| "the daemon is shutting down".to_owned())?;
-    set.map_err(|error| with_causes(&error))
-}
-
-/// As [`act`], with the event of a task's container.
-pub(super) async fn act_on_task(
-    tasks: &Containers,
-    container: &Container,
-    what: &What,
-) -> Result<(), String> {
-    if let (What::Signal(signal), None) = (what, container.ended()) {
-        let sent = tasks.signal(container, *signal, false).await;
-        return sent.map_err(|error| with_causes(&error));
-    }
-    act(container, what).await?;
-    let is_pause = matches!(what, What::Pause(_));
-    if is_pause {
-        tasks.note_pause(container);
-    }
-    tasks.publish(container, if is_pause { "pause" } else { "unpause" }, &[]);
-    Ok(())
-}
-
-/// Returns the attributes that all events of a task's container have.
-pub(super) fn event_attributes(container: &Container, node: NodeId) -> BTreeMap<String, String> {
-    let mut all = super::labels::shown(container.labels(), node);
-    let image = all.get("skep.image").cloned().unwrap_or_default();
-    all.extend([
-        ("name".to_owned(), name(container)),
-        ("image".to_owned(), image),
-    ]);
-    all
 }

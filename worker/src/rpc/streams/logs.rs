@@ -10,7 +10,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
 
 use super::response::ResponseStream;
-use crate::standalone::Entry;
+use crate::containers::entry::Entry;
 use skep_runtime::logs::{Next, Range, Reader, Record, Stream};
 use skep_runtime::runtime::Container;
 

@@ -11,7 +11,7 @@ use skep_runtime::runtime::Container;
 
 /// Lists a container's processes, ordered by their PIDs on the node.
 pub(super) async fn of(container: Container) -> Result<Vec<wire::ContainerProcess>, Status> {
-    let looked = tokio::task::spawn_blocking(move || {
+    let looked = skep_runtime::blocking::spawn(move || {
         let root = RootSource::Directory(
             format!("/proc/{}/root", container.pid().unwrap_or_default()).into(),
         );

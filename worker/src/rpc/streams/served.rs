@@ -2,26 +2,38 @@
 //!
 //! The cluster port has no [`crate::standalone::Standalone`], and so none of its handles.
 
+use std::sync::Arc;
+
+use skep_proto::error::with_causes;
 use skep_proto::wire;
 use skep_proto::wire::container_act_request::What;
+use skep_runtime::runtime::Container;
 use tonic::Status;
 
 use super::logs::LogFile;
+use super::lookup::not_running;
 use super::{StreamServer, describe, list};
-use crate::standalone::Found;
+use crate::containers::entry::{Entry, Owner};
 
 pub(super) struct Served<'a> {
     server: &'a StreamServer,
-    reference: &'a str,
-    found: Found,
+    entry: Arc<Entry>,
+    /// The run of a task. A user's container is described by its record.
+    task: Option<Container>,
 }
 
 impl StreamServer {
-    pub(super) fn served<'a>(&'a self, reference: &'a str) -> Result<Served<'a>, Status> {
+    pub(super) fn served(&self, reference: &str) -> Result<Served<'_>, Status> {
+        let entry = self.containers.find(reference)?;
+        let removed = || Status::not_found(format!("container {reference} was removed"));
+        let task = match entry.owner() {
+            Owner::Task => Some(entry.held().ok_or_else(removed)?),
+            Owner::User => None,
+        };
         Ok(Served {
             server: self,
-            reference,
-            found: self.containers.find(reference)?,
+            entry,
+            task,
         })
     }
 }
@@ -32,53 +44,78 @@ impl Served<'_> {
         with_image_settings: bool,
     ) -> Result<wire::InspectContainerAnswer, Status> {
         let server = self.server;
-        let mut details = match &self.found {
-            Found::Task(container) => list::inspect(container, server.sources()?).await,
-            Found::Standalone(entry) => describe::inspect(server.standalone()?, entry),
+        let mut details = match &self.task {
+            Some(run) => list::inspect(run, server.sources()?).await,
+            None => describe::inspect(server.standalone()?, &self.entry),
         };
-        if let (Some(standalone), Some(shown)) =
-            (&server.containers.standalone, &mut details.container)
-        {
+        if let (Some(standalone), Some(shown), Some(_)) = (
+            &server.containers.standalone,
+            &mut details.container,
+            &self.task,
+        ) {
             describe::add_overrides(standalone, shown);
         }
         if with_image_settings {
-            describe::add_image_settings(server.standalone()?, &self.found, &mut details);
+            describe::add_image_settings(server.standalone()?, &self.entry, &mut details);
         }
         Ok(details)
     }
 
     pub(super) fn log(self) -> Result<LogFile, Status> {
-        match self.found {
-            Found::Task(container) => LogFile::of_task(container),
-            Found::Standalone(entry) => LogFile::of_standalone(
-                &entry,
-                self.server.standalone()?.config().log_path(entry.id),
-            ),
+        match self.task {
+            Some(run) => LogFile::of_task(run),
+            None => {
+                let path = self.server.standalone()?.config().log_path(self.entry.id);
+                LogFile::of_standalone(&self.entry, path)
+            }
         }
     }
 
     pub(super) async fn act(self, what: &What) -> Result<(), Status> {
-        let server = self.server;
-        let entry = match self.found {
-            Found::Task(container) => {
-                let done = list::act_on_task(&server.containers.tasks, &container, what).await;
-                return done.map_err(Status::failed_precondition);
-            }
-            Found::Standalone(entry) => entry,
-        };
-        let standalone = server.standalone()?;
-        if let &What::Signal(signal) = what {
-            let sent = standalone
-                .perform(move |engine| async move { engine.signal(&entry, signal).await });
-            return Ok(sent.await?);
+        match what {
+            What::Signal(signal) => self.signal(*signal).await,
+            What::Pause(_) => self.set_paused(true).await,
+            What::Unpause(_) => self.set_paused(false).await,
         }
+    }
 
+    async fn signal(self, signal: i32) -> Result<(), Status> {
+        if self.task.is_none() {
+            return Ok(self.server.standalone()?.signal(self.entry, signal).await?);
+        }
+        let run = self.entry.run().ok_or_else(not_running)?;
+        let sent = self.server.containers().signal(&run, signal, false).await;
+        sent.map_err(|error| Status::failed_precondition(with_causes(&error)))
+    }
+
+    async fn set_paused(self, is_paused: bool) -> Result<(), Status> {
         // A commit has paused it for its turn.
-        let _turn = entry.turn().await;
-        let done = list::act(&server.find(self.reference)?, what).await;
-        done.map_err(Status::failed_precondition)?;
-        let is_pause = matches!(what, What::Pause(_));
-        standalone.publish(&entry, if is_pause { "pause" } else { "unpause" });
+        let _turn = self.entry.turn().await;
+        let run = self.entry.run().filter(|run| run.ended().is_none());
+        let group = run.ok_or_else(not_running)?.group().clone();
+        if group.is_frozen() == is_paused {
+            let state = if is_paused {
+                "paused already"
+            } else {
+                "not paused"
+            };
+            return Err(Status::failed_precondition(format!(
+                "the container is {state}"
+            )));
+        }
+        let set = skep_runtime::blocking::spawn(move || group.set_frozen(is_paused)).await;
+        let set = set.map_err(|_| Status::unavailable("the daemon is shutting down"))?;
+        set.map_err(|error| Status::failed_precondition(with_causes(&error)))?;
+
+        let table = self.server.containers();
+        if let Some(run) = self.task.filter(|_| is_paused) {
+            table.note_pause(&run);
+        }
+        table.publish(
+            &self.entry,
+            if is_paused { "pause" } else { "unpause" },
+            &[],
+        );
         Ok(())
     }
 }

@@ -13,7 +13,8 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::response::ResponseStream;
 use super::{attach, exec};
-use crate::standalone::{Access, AttachTarget, Error, Handle, Standalone, StopOptions, now_ns};
+use crate::containers::error::Error;
+use crate::standalone::{Access, AttachTarget, Handle, Standalone, StopOptions, now_ns};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]

@@ -42,7 +42,7 @@ pub(super) fn send(
         loop {
             pace.tick().await;
             let wanted = wanted(&containers, &request.references);
-            let looked = tokio::task::spawn_blocking(move || sample(&wanted, last)).await;
+            let looked = skep_runtime::blocking::spawn(move || sample(&wanted, last)).await;
             let Ok((response, now)) = looked else { return };
             last = now;
             // CPU usage is the difference between two samples.

@@ -146,7 +146,7 @@ impl NodeTasks for TaskServer {
     ) -> RpcResult<wire::ListLogsResponse> {
         self.streams.admit(&request)?;
         let table = self.streams.containers().clone();
-        let listed = tokio::task::spawn_blocking(move || {
+        let listed = skep_runtime::blocking::spawn(move || {
             old_logs::list(&table, &request.get_ref().references)
         });
         let listed = listed

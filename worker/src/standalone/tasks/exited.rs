@@ -16,7 +16,7 @@ use skep_runtime::runtime::Container;
 
 use super::TaskContainer;
 use super::overrides::copy_resources;
-use crate::containers::table::with_docker_labels;
+use crate::containers::labels::with_docker_labels;
 use crate::standalone::connections::NO_NETWORK;
 use crate::standalone::create::{TaskMounts, request, volume_names};
 use crate::standalone::files::tmpfs_targets;
@@ -151,7 +151,7 @@ impl StandaloneRunner {
         task: &TaskContainer,
         work: Box<dyn FnOnce(Container, Vec<PathBuf>) -> T + Send>,
     ) -> Result<T, Error> {
-        let entry = task.entry().await?;
+        let entry = task.recorded().await?;
         let _turn = entry.live_turn().await?;
         // Mounted by name, an anonymous volume would outlive its task.
         let by_path = |it: Volume| MountSource::Bind {
@@ -171,7 +171,7 @@ impl StandaloneRunner {
         let layer = self.shared.config.store.writable_layer(task.id);
         let done = async {
             let run = self.mount_files(request, Some(layer)).await?;
-            tokio::task::spawn_blocking(move || work(run, tmpfs))
+            skep_runtime::blocking::spawn(move || work(run, tmpfs))
                 .await
                 .map_err(Error::failed)
         };
@@ -185,7 +185,7 @@ impl StandaloneRunner {
 
     /// Returns the standalone container that a task's has become.
     pub(super) fn taken_over(&self, task: TaskId) -> Option<Arc<Entry>> {
-        self.shared.registry.of_user(task.to_standalone())
+        self.shared.of_user(task.to_standalone())
     }
 
     async fn until_released(&self, task: &TaskContainer) -> Result<(), Error> {
@@ -210,11 +210,12 @@ impl StandaloneRunner {
         self: &Arc<Self>,
         task: &TaskContainer,
     ) -> Result<Arc<Entry>, Error> {
-        let old = task.entry().await?;
-        let _turn = old.live_turn().await?;
+        let old = task.recorded().await?;
+        let turn = old.live_turn().await;
         if let Some(new) = self.taken_over(task.id) {
             return Ok(new);
         }
+        let _turn = turn?;
         let (mut spec, image, changed) =
             (task.standalone_spec().await?, task.image()?, old.record());
         spec.options
@@ -223,9 +224,9 @@ impl StandaloneRunner {
         self.until_released(task).await?;
         self.update_member(task.id, None).await;
         // This record has the new container removed with the task.
-        self.save(task.id, task.plain_record()?).await?;
+        self.shared.save(task.id, task.plain_record()?).await?;
         let (id, name) = (task.id.to_standalone(), changed.name.clone());
-        self.shared.registry.release_names(task.id);
+        self.shared.table.release_name(&name, task.id);
         let moved = async {
             self.create_as(id, name.clone(), spec, &TaskMounts::new(), &image)
                 .await?;
@@ -244,19 +245,15 @@ impl StandaloneRunner {
             if let Some(new) = self.taken_over(task.id) {
                 self.remove(&new, true, false).await?;
             }
-            self.shared
-                .registry
-                .names
-                .lock()
-                .entry(name)
-                .or_insert(task.id);
+            self.shared.table.restore_name(&old);
             return self
+                .shared
                 .save(task.id, Arc::unwrap_or_clone(changed))
                 .await
                 .and(Err(error));
         }
         warn(task.id, "cannot delete a run", task.run.delete().await);
-        task.table.mark_removed(&task.run);
+        self.shared.table.mark_removed(&old);
         // From here on the new container holds the image, until it is removed.
         task.free_image().await;
         let new = self

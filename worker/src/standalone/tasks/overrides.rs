@@ -1,7 +1,6 @@
 //! What a user has changed of a task's container: its name, its resources and further networks.
 //!
-//! They are the record of an [`Entry`] with the task's id, so the operations on standalone containers apply to them. No list
-//! has that entry, and it ends with the task.
+//! They are its record in the table, so the operations on standalone containers apply to them. They end with the task.
 
 use std::sync::Arc;
 
@@ -9,37 +8,17 @@ use futures_util::FutureExt;
 use skep_proto::endpoint::{EndpointConfig, is_default_bridge};
 use skep_proto::network::Predefined;
 use skep_proto::spec::{ContainerSpec, TaskSpec};
-use skep_proto::standalone::{StandaloneOptions, StandaloneSpec};
-use skep_runtime::runtime::Container;
+use skep_proto::standalone::StandaloneOptions;
 
 use super::TaskContainer;
+use crate::containers::record::Record;
 use crate::standalone::connections::NO_NETWORK;
-use crate::standalone::record::{History, Loaded, Record, Records};
-use crate::standalone::{
-    Config, DIRECTORY, Entry, Error, Phase, Standalone, StandaloneRunner, off_runtime, warn,
-};
+use crate::standalone::record::Loaded;
+use crate::standalone::{Entry, Error, Owner, StandaloneRunner, off_runtime, warn};
 
 pub(super) fn copy_resources(from: &TaskSpec, to: &mut TaskSpec) {
     (to.limits, to.reservations) = (from.limits, from.reservations);
     to.container.cgroup.clone_from(&from.container.cgroup);
-}
-
-fn set_run(entry: &Entry, run: Option<Container>) {
-    let run = run.filter(|it| it.ended().is_none());
-    entry.change(|it| it.phase = run.map_or(Phase::Stopped, Phase::Running));
-}
-
-impl Config {
-    pub(in crate::standalone) fn override_records(&self) -> Records {
-        Records(self.data_root.join(DIRECTORY).join("tasks"))
-    }
-}
-
-impl Standalone {
-    /// Returns the overrides of the task with this id, if it has any.
-    pub(crate) fn overrides_of(&self, id: &str) -> Option<Arc<Entry>> {
-        self.shared.registry.overrides_of(id)
-    }
 }
 
 impl TaskContainer {
@@ -53,31 +32,19 @@ impl TaskContainer {
             network: NO_NETWORK,
             ..StandaloneOptions::default()
         };
-        Ok(Record {
-            name: self.assigned()?.container_name(),
-            spec: StandaloneSpec { task, options },
-            mounts: Vec::new(),
-            ports: Vec::new(),
-            history: History::default(),
-        })
+        Ok(Record::new(
+            self.assigned()?.container_name(),
+            task,
+            options,
+        ))
     }
 
-    /// Returns its entry, which is stored only once it is changed.
-    pub(crate) async fn entry(&self) -> Result<Arc<Entry>, Error> {
-        // The engine drops the entry when the task is gone.
+    /// Returns its entry with a record, which is stored only once it is changed.
+    pub(crate) async fn recorded(&self) -> Result<Arc<Entry>, Error> {
+        // The engine drops the record when the task is gone.
         self.node.perform(|_| async { Ok(()) }).await?;
-        let new = Entry::new(self.id, self.plain_record()?);
-        let entry = Arc::clone(
-            self.node
-                .shared
-                .registry
-                .overrides
-                .lock()
-                .entry(self.id.to_standalone())
-                .or_insert(new),
-        );
-        set_run(&entry, Some(self.run.clone()));
-        Ok(entry)
+        let table = &self.node.shared.table;
+        Ok(table.add_record(self.id, self.plain_record()?, None))
     }
 
     /// Whether it has exited, and so has left this network of its service already.
@@ -117,7 +84,7 @@ impl TaskContainer {
         } else if is_default_bridge(reference) || !used.links.is_empty() {
             "belongs to a task, which cannot use the default bridge or links; use another bridge, and aliases"
         } else {
-            return self.entry().await;
+            return self.recorded().await;
         };
         Err(self.conflict(reason))
     }
@@ -126,7 +93,7 @@ impl TaskContainer {
 impl StandaloneRunner {
     /// Reads the overrides of a previous daemon. Without them, a container is shown as its service describes it.
     pub(in crate::standalone) async fn recover_overrides(&self) {
-        let records = self.shared.config.override_records();
+        let records = self.shared.config.records(Owner::Task);
         let found = off_runtime(move || records.read().map_err(Error::failed)).await;
         let found = found.inspect_err(
             |error| tracing::warn!(%error, "cannot read the changes to the containers of tasks"),
@@ -137,31 +104,18 @@ impl StandaloneRunner {
                 continue;
             };
             self.recover_bridges(id, &record).await;
-            if !record.name.ends_with(&id.to_string()) {
-                self.shared
-                    .registry
-                    .names
-                    .lock()
-                    .entry(record.name.clone())
-                    .or_insert(id);
-            }
-            self.shared
-                .registry
-                .overrides
-                .lock()
-                .insert(id.to_standalone(), Entry::new(id, *record));
+            self.shared.table.add_record(id, *record, None);
         }
     }
 
     /// Frees the bridge addresses of tasks that have exited, and all that is left of those that the agent has removed.
     pub(in crate::standalone) async fn maintain_overrides(self: &Arc<Self>) {
-        let entries = Vec::from_iter(self.shared.registry.overrides.lock().values().cloned());
-        for entry in entries {
+        let recorded = self.shared.table.recorded().into_iter();
+        for entry in recorded.filter(|entry| entry.owner() == Owner::Task) {
             let Some(_turn) = entry.turn().now_or_never() else {
                 continue;
             };
             let (id, text) = (entry.id, entry.id.to_string());
-            set_run(&entry, self.shared.registry.tasks.lock().find(&text).ok());
             let is_member = self.shared.bridges.lock().members.contains_key(&id);
             // A task whose container was started again has freed its image. Its directories stay until the agent removes it.
             let store = &self.shared.config.store;
@@ -179,20 +133,14 @@ impl StandaloneRunner {
 
     /// Drops the overrides of a task, and its container if a user has started that again.
     pub(super) async fn forget_overrides(self: &Arc<Self>, entry: &Entry) -> Result<(), Error> {
-        let (id, records) = (entry.id, self.shared.config.override_records());
+        let (id, records) = (entry.id, self.shared.config.records(Owner::Task));
         if let Some(started) = self.taken_over(id) {
             self.remove(&started, true, false).await?;
         }
         off_runtime(move || records.delete(id).map_err(Error::failed)).await?;
         self.update_member(id, None).await;
-        self.shared.registry.release_names(id);
-        self.shared
-            .registry
-            .overrides
-            .lock()
-            .remove(&id.to_standalone());
+        self.shared.table.remove_record(id);
         entry.clients.lock().clear();
-        entry.change(|it| it.phase = Phase::Removed);
         Ok(())
     }
 }

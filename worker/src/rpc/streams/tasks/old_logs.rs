@@ -20,7 +20,7 @@ fn ended(
 ) -> BTreeMap<String, (wire::TaskLog, PathBuf)> {
     // In this order, because a log enters the archive before its container goes.
     let containers = table
-        .all()
+        .tasks()
         .into_iter()
         .filter(|run| run.ended().is_some() && run.keeps_no_log().is_none());
     let mut found = Vec::from_iter(containers.map(|run| (describe(&run), run.log_path())));
@@ -55,7 +55,7 @@ pub(super) fn list(table: &Containers, references: &[String]) -> wire::ListLogsR
         .gaps
         .retain(|gap| gap.of.as_ref().is_some_and(is_wanted));
 
-    for run in table.all() {
+    for run in table.tasks() {
         let log = Some(describe(&run)).filter(is_wanted);
         response
             .gaps

@@ -15,12 +15,14 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use crate::containers::entry::Entry;
+use crate::containers::error::Error;
 use crate::containers::table::Containers;
 use crate::node::clock::since_boot;
 use crate::rpc::streams::attach::{self, Inputs, Owner};
 use crate::rpc::streams::exec::{QUEUE_LEN, Sender, send_output};
 use crate::rpc::streams::response::ResponseStream;
-use crate::standalone::{Access, DebugContainer, Entry, Error, Standalone};
+use crate::standalone::{Access, DebugContainer, Standalone};
 
 /// From the stop signal to SIGKILL. A shell ignores the signal.
 const STOP_GRACE: Duration = Duration::from_secs(3);

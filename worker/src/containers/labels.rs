@@ -4,11 +4,30 @@ use std::collections::BTreeMap;
 
 use skep_proto::ids::NodeId;
 
-use crate::containers::table::with_docker_labels;
+use super::request::NAME;
+
+/// Docker's label names and the skep labels that they map to.
+const DOCKER: [(&str, &str); 4] = [
+    ("com.docker.swarm.service.id", "skep.service"),
+    ("com.docker.swarm.service.name", "skep.service.name"),
+    ("com.docker.swarm.task.id", "skep.task"),
+    ("com.docker.swarm.task.name", NAME),
+];
+
+/// Returns a container's labels, and Docker's names for those that identify its task and service.
+pub(crate) fn with_docker_labels(own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut all = own.clone();
+    for (docker, ours) in DOCKER {
+        if let Some(value) = own.get(ours) {
+            all.insert(docker.to_owned(), value.clone());
+        }
+    }
+    all
+}
 
 /// Returns a container's labels plus Docker's Swarm labels, which scripts use to find containers. They are derived on
 /// demand, so containers started by an earlier release have them too.
-pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<String, String> {
+pub(crate) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<String, String> {
     let mut shown = with_docker_labels(own);
     shown.insert("com.docker.swarm.node.id".to_owned(), node.to_string());
     shown.insert("com.docker.swarm.task".to_owned(), String::new());
@@ -18,7 +37,6 @@ pub(super) fn shown(own: &BTreeMap<String, String>, node: NodeId) -> BTreeMap<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::containers::request::NAME;
 
     #[test]
     fn a_container_has_the_docker_labels() {

@@ -1,6 +1,6 @@
-//! The state of one standalone container in memory.
+//! One row of the table: a container with its owner, its record and its run.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use ipnet::Ipv4Net;
 use parking_lot::Mutex;
@@ -8,9 +8,27 @@ use skep_proto::ids::TaskId;
 use skep_runtime::runtime::{Attached, Container, TerminalSize};
 use tokio::sync::{MutexGuard, oneshot, watch};
 
-use super::Error;
+use super::error::{Error, NotFound};
 use super::record::Record;
-use crate::containers::table::NotFound;
+
+/// Who decides what may be done to a container, and what follows its exit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Owner {
+    /// It runs once, and its service replaces it.
+    Task,
+    /// It is a standalone container, which can be started again.
+    User,
+}
+
+impl Owner {
+    pub(crate) fn of(id: TaskId) -> Self {
+        if id.is_standalone() {
+            Self::User
+        } else {
+            Self::Task
+        }
+    }
+}
 
 /// Where a container is in its life cycle.
 #[derive(Clone, Debug)]
@@ -35,15 +53,21 @@ pub(crate) struct Status {
     /// Counts its exits and failed starts, so that a waiter notices one that a restart has overtaken.
     pub(crate) exits: u64,
     /// Whether netd may hold a namespace for it.
-    pub(super) has_network: bool,
-    /// A user restarts it, so its exit does not remove it.
-    pub(super) keeps: bool,
+    pub(crate) has_network: bool,
+    /// A user restarts it. Its exit neither removes it nor completes its task.
+    pub(crate) is_restarted: bool,
     /// Runs in a row that ended quickly.
-    pub(super) short_runs: u32,
+    pub(crate) short_runs: u32,
+    /// The run that exists of it, also before its start and after its exit.
+    pub(super) held: Option<Container>,
+    /// Whether `record` has its settings. That of a task has only the name, until a user changes the container.
+    pub(super) is_recorded: bool,
+    /// The exit of a task's container is reported as a stop.
+    pub(super) is_stopping: bool,
 }
 
 impl Status {
-    pub(super) fn record_mut(&mut self) -> &mut Record {
+    pub(crate) fn record_mut(&mut self) -> &mut Record {
         Arc::make_mut(&mut self.record)
     }
 }
@@ -52,13 +76,13 @@ impl Status {
 pub(crate) type Connected = Result<(Container, Attached), Error>;
 
 /// A client that waits for the next run.
-pub(super) struct Client {
-    pub(super) size: Option<TerminalSize>,
-    pub(super) sender: oneshot::Sender<Connected>,
+pub(crate) struct Client {
+    size: Option<TerminalSize>,
+    pub(crate) sender: oneshot::Sender<Connected>,
 }
 
 impl Client {
-    pub(super) async fn connect(self, run: &Container) {
+    pub(crate) async fn connect(self, run: &Container) {
         if let Some(size) = self.size {
             // The terminal may have just closed.
             drop(run.resize(size).await);
@@ -68,35 +92,33 @@ impl Client {
     }
 }
 
-/// A standalone container.
+/// A container of this node.
 pub(crate) struct Entry {
     pub(crate) id: TaskId,
-    /// Why its record cannot be read, and what to do about it.
-    pub(crate) damage: Option<String>,
+    pub(super) damage: OnceLock<String>,
     status: watch::Sender<Status>,
     /// Held by the operation that changes it.
     turn: tokio::sync::Mutex<()>,
-    pub(super) clients: Mutex<Vec<Client>>,
+    pub(crate) clients: Mutex<Vec<Client>>,
 }
 
 impl Entry {
-    pub(super) fn new(id: TaskId, record: Record) -> Arc<Self> {
-        Self::with_damage(id, record, None)
-    }
-
-    pub(super) fn with_damage(id: TaskId, record: Record, damage: Option<String>) -> Arc<Self> {
+    pub(crate) fn new(id: TaskId, record: Record) -> Arc<Self> {
         let status = Status {
             record: Arc::new(record),
             phase: Phase::Stopped,
             address: None,
             exits: 0,
             has_network: false,
-            keeps: false,
+            is_restarted: false,
             short_runs: 0,
+            held: None,
+            is_recorded: false,
+            is_stopping: false,
         };
         Arc::new(Self {
             id,
-            damage,
+            damage: OnceLock::new(),
             status: watch::Sender::new(status),
             turn: tokio::sync::Mutex::new(()),
             clients: Mutex::default(),
@@ -107,19 +129,62 @@ impl Entry {
         self.status.borrow().clone()
     }
 
-    pub(crate) fn record(&self) -> Arc<Record> {
-        self.status().record
+    pub(crate) fn owner(&self) -> Owner {
+        Owner::of(self.id)
     }
 
-    /// Returns its run while it is running.
+    pub(crate) fn record(&self) -> Arc<Record> {
+        Arc::clone(&self.status.borrow().record)
+    }
+
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.status.borrow().is_recorded
+    }
+
+    /// Whether users see it. A task's container exists as long as its run, and any other as long as its record.
+    pub(super) fn is_listed(&self) -> bool {
+        let status = self.status.borrow();
+        match self.owner() {
+            Owner::Task => status.held.is_some() && !matches!(status.phase, Phase::Removed),
+            Owner::User => status.is_recorded,
+        }
+    }
+
+    /// Returns the run that exists of it, whether or not that runs.
+    pub(crate) fn held(&self) -> Option<Container> {
+        self.status.borrow().held.clone()
+    }
+
+    /// Returns its run while it is running. That of a user's container counts until its exit has been handled.
     pub(crate) fn run(&self) -> Option<Container> {
-        match self.status().phase {
-            Phase::Running(run) => Some(run),
+        match &self.status.borrow().phase {
+            Phase::Running(run) if self.owner() == Owner::User || run.ended().is_none() => {
+                Some(run.clone())
+            }
             _ => None,
         }
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Status)) {
+    /// Like [`Self::run`], but a task keeps its run after the exit.
+    pub(crate) fn last_run(&self) -> Option<Container> {
+        match self.owner() {
+            Owner::Task => self.held(),
+            Owner::User => self.run(),
+        }
+    }
+
+    /// Returns why its record cannot be read, and what to do about it.
+    pub(crate) fn damage(&self) -> Option<&String> {
+        self.damage.get()
+    }
+
+    /// Fails with the way to repair or remove the container if its record is damaged.
+    pub(crate) fn check_intact(&self) -> Result<(), Error> {
+        let damage = self.damage().cloned();
+        damage.map_or(Ok(()), |text| Err(Error::Conflict(text)))
+    }
+
+    pub(crate) fn change(&self, change: impl FnOnce(&mut Status)) {
         self.status.send_modify(change);
     }
 
@@ -129,7 +194,7 @@ impl Entry {
     }
 
     /// Like [`Self::turn`], but fails once its removal has begun, or if its record is damaged.
-    pub(super) async fn live_turn(&self) -> Result<MutexGuard<'_, ()>, Error> {
+    pub(crate) async fn live_turn(&self) -> Result<MutexGuard<'_, ()>, Error> {
         let turn = self.turn().await;
         let Status { phase, record, .. } = self.status();
         match phase {
