@@ -30,13 +30,18 @@ fn word(word: &str) -> String {
     })
 }
 
+/// Not generic, because collecting a map compiles a sort for each type of iterator.
+fn collect(fields: &mut dyn Iterator<Item = (String, Value)>) -> Map<String, Value> {
+    fields.collect()
+}
+
 /// Returns an object's own keys as fields.
 fn own<T: Serialize>(object: &T) -> serde_json::Result<Map<String, Value>> {
     let Value::Object(own) = serde_json::to_value(object)? else {
         return Ok(Map::new());
     };
-    let own = own.into_iter().map(|(key, value)| (name(&key), value));
-    Ok(own.collect())
+    let mut own = own.into_iter().map(|(key, value)| (name(&key), value));
+    Ok(collect(&mut own))
 }
 
 /// Returns the fields of a list's `row`: its columns, plus the row's own keys that no column overrides.
@@ -64,8 +69,8 @@ pub(crate) fn of<T: Serialize + 'static>(
 /// Returns the fields that are known for an empty list.
 pub(crate) fn without_row<T: 'static>(layout: &ListLayout<T>) -> Value {
     let fields = layout.all();
-    let fields = fields.map(|(heading, _)| (name(heading), Value::Null));
-    Value::Object(fields.collect())
+    let mut fields = fields.map(|(heading, _)| (name(heading), Value::Null));
+    Value::Object(collect(&mut fields))
 }
 
 /// Returns an object's own keys unchanged, plus those of its Docker structure, if any.
@@ -92,13 +97,13 @@ pub(crate) fn headings<T: 'static>(fields: &Value, layout: &ListLayout<T>) -> Va
     let Value::Object(fields) = fields else {
         return Value::Null;
     };
-    let headings = fields.keys().map(|field| {
+    let mut headings = fields.keys().map(|field| {
         let mut all = layout.all();
         let column = all.find(|(heading, _)| name(heading) == *field);
         let heading = column.map_or_else(|| spaced(field), |(heading, _)| (*heading).to_owned());
         (field.clone(), Value::from(heading))
     });
-    Value::Object(headings.collect())
+    Value::Object(collect(&mut headings))
 }
 
 /// Converts a field name to a heading: `EngineLabels` becomes `ENGINE LABELS`.
