@@ -78,6 +78,7 @@ fn a_missing_disk_is_not_saved_and_can_return_or_be_given_up() {
 
     fs::rename(&disk, &data).unwrap();
     rig.acquire(TASK, &unfilled()).unwrap();
+    let volumes = rig.volumes();
     volumes.release(TASK).unwrap();
 
     UNMOUNT(&data, &disk);
