@@ -251,18 +251,6 @@ impl Local for LocalService {
         Ok(Response::new(answer(stored)))
     }
 
-    async fn list_local_images(
-        &self,
-        _: Request<wire::ListLocalImagesRequest>,
-    ) -> Result<Response<wire::ListLocalImagesAnswer>, Status> {
-        let images = self
-            .node
-            .local_images()
-            .iter()
-            .map(wire::Image::from)
-            .collect();
-        Ok(Response::new(wire::ListLocalImagesAnswer { images }))
-    }
 }
 
 fn initialized(made: InitOutcome) -> wire::InitAnswer {

@@ -23,6 +23,8 @@ const STORED: [&str; 7] = [
     "skep.consensus.MetaBytes",
     "skep.consensus.TipBytes",
 ];
+/// The calls, with their messages, that the last release never makes to a node of its own level.
+const UNCALLED: [&str; 2] = [".ListLocalImages", ".MoveTask"];
 /// Is followed by the feature level from which a field is written.
 const GATE: &str = "Gate: level ";
 
@@ -149,7 +151,8 @@ fn ungated(directory: &Path) -> Vec<String> {
 fn every_released_field_and_rpc_still_exists() {
     let schema = compile(&here("schema"));
     let new = interface(&schema, &schema);
-    let old = interface(&compile(&here(RELEASED)), &schema);
+    let mut old = interface(&compile(&here(RELEASED)), &schema);
+    old.retain(|line| !UNCALLED.iter().any(|call| line.contains(call)));
     assert!(old.len() > 1000, "{}", old.len());
     assert_eq!(old.difference(&new).collect::<Vec<_>>(), [""; 0]);
 }

@@ -335,17 +335,6 @@ impl Node {
         Ok(())
     }
 
-    /// Returns the complete images in this node's store.
-    pub fn local_images(&self) -> Vec<Image> {
-        let held = self.store.images();
-        let image = |held: Arc<skep_image::StoredImage>| Image {
-            name: String::new(),
-            digest: held.digest,
-            size: held.size,
-            named_by: None,
-        };
-        held.into_iter().map(image).collect()
-    }
 }
 
 /// Waits briefly for a removal of names from the cluster.

@@ -235,7 +235,6 @@ pub const CALLS: &[(&str, Permission)] = &[
     ("/skep.v2.Routing/UpdateRouteSettings", Permission::Admin),
     ("/skep.v2.Scheduling/ListJobs", Permission::Read),
     ("/skep.v2.Scheduling/ListUnreachableTasks", Permission::Read),
-    ("/skep.v2.Scheduling/MoveTask", Permission::Admin),
     ("/skep.v2.Scheduling/PredictLosses", Permission::Read),
     ("/skep.v2.Scheduling/RunJob", Permission::Admin),
     ("/skep.v2.Scheduling/SuspendJob", Permission::Admin),

@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::run_mode::RunMode;
 use super::{Control, retry_on_conflict};
-use crate::plan::rebalance::{self, NoMove, RebalanceScope};
+use crate::plan::rebalance::{self, RebalanceScope};
 use crate::rpc::resolve;
 use crate::scaling;
 use crate::scaling::calls::{Services, plan_rebalance, replicated_services};
@@ -44,42 +44,6 @@ impl Control {
                 .collect(),
             skipped: skipped.collect(),
         })
-    }
-
-    /// Starts to move one task of a service off a node. Returns the reason if that is never possible.
-    pub(super) async fn move_off(
-        &self,
-        service: &str,
-        node: &str,
-    ) -> Result<Option<String>, Status> {
-        let state = self.read().await?;
-        let service = resolve::service(&state, service)?;
-        let node = resolve::node(&state, node)?;
-        // The request may have been repeated.
-        if service.rebalance.is_some() {
-            return Ok(None);
-        }
-
-        let planned = match rebalance::move_off(&state, &service, &node) {
-            // Only a turn moves a task while an update is paused.
-            Ok(_) if service.unfinished().is_some() => {
-                return Err(Status::failed_precondition("an update is not finished"));
-            }
-            Ok(planned) => planned,
-            Err(NoMove::Never(reason)) => return Ok(Some(reason.to_owned())),
-            Err(NoMove::NotNow(reason)) => return Err(Status::failed_precondition(reason)),
-        };
-        let reference = service.id.to_string();
-        let volumes = self.nodes.relay().anonymous_targets(&reference).await?;
-        if let Some(path) = volumes.first() {
-            return Ok(Some(format!("its image has a volume at {path}")));
-        }
-
-        let change = rebalance::start(&service, vec![planned], self.store.now());
-        let request = RequestId::new(rand::random());
-        self.commit(request, Answer::Service(service.id), vec![change])
-            .await?;
-        Ok(None)
     }
 
     async fn start_rebalance(&self, id: ServiceId, moves: &[TaskMove]) -> Result<(), Status> {

@@ -110,16 +110,6 @@ impl Scheduling for Control {
         Ok(Response::new(wire::ListUnreachableTasksResponse { tasks }))
     }
 
-    async fn move_task(
-        &self,
-        request: Request<wire::MoveTaskRequest>,
-    ) -> RpcResult<wire::MoveTaskResponse> {
-        let message = request.get_ref();
-        let obstacle = retry_on_conflict(|| self.move_off(&message.service, &message.node)).await?;
-        let obstacle = obstacle.unwrap_or_default();
-        Ok(Response::new(wire::MoveTaskResponse { obstacle }))
-    }
-
     async fn predict_losses(
         &self,
         request: Request<wire::PredictLossesRequest>,
