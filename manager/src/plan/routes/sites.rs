@@ -514,11 +514,26 @@ fn compare<'a>(
             .into_iter()
             .chain([spec])
             .any(|version| has_own(version) || is_read(version));
-    matters.then(|| {
+    let is_apart = || old.is_none() && !is_read(spec) && shares_nothing(state, spec);
+    (matters && !is_apart()).then(|| {
         (
             Sites::of(state, settings, old),
             Sites::of(state, settings, Some(spec)),
         )
+    })
+}
+
+/// Whether the `--route` of a new service leaves all sites as they are. Most do, and a comparison copies every route twice.
+///
+/// It can reach another site through a host, as its authentication service, or through the middlewares of Traefik's labels.
+fn shares_nothing(state: &State, spec: &ServiceSpec) -> bool {
+    let own = state.labelled_routes(spec);
+    let hosts = BTreeSet::from_iter(own.iter().map(|route| route.host.as_str()));
+    let is_unaffected = |route: &Route| {
+        route.options.forward_auth.is_none() && !hosts.contains(route.host.as_str())
+    };
+    state.routed().all(|(service, routes)| {
+        service.spec.name != spec.name && !routes.is_empty() && routes.iter().all(is_unaffected)
     })
 }
 
@@ -604,4 +619,42 @@ pub(crate) fn withdrawal_warnings(
     let changes = before.changes_in(state, &after).into_iter();
     warnings.extend(changes.map(|change| format!("this change of service {} {change}", spec.name)));
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::option::ROUTE;
+    use skep_proto::spec::{ContainerSpec, TaskSpec};
+
+    use super::*;
+    use crate::plan::routes::fixture::state_with;
+
+    fn site(name: &str, route: &str) -> ServiceSpec {
+        let mut spec = ServiceSpec::new(name, TaskSpec::new(ContainerSpec::new("localhost/web")));
+        spec.labels.insert(ROUTE.label.to_owned(), route.to_owned());
+        spec
+    }
+
+    #[test]
+    fn a_service_with_a_new_host_copies_no_other_route() {
+        let new = site("new", "http://new.test,port=80");
+        let [few, many] = [3, 30].map(|count| {
+            let sites =
+                (0..count).map(|n| site(&format!("s{n}"), &format!("http://s{n}.test,port=80")));
+            let sites = Vec::from_iter(sites);
+            let state = state_with(&Vec::from_iter(&sites), &[]);
+            let check = || assert_eq!(withdrawal_warnings(&state, &new, None), [""; 0]);
+            check();
+            allocation_counter::measure(check).count_total
+        });
+        assert_eq!(few, many);
+    }
+
+    #[test]
+    fn a_new_service_is_compared_with_the_sites_of_its_host() {
+        let [shop, api] = [("shop", ""), ("api", "/api")]
+            .map(|(name, path)| site(name, &format!("http://shop.test{path},port=80,sticky=id")));
+        let warnings = withdrawal_warnings(&state_with(&[&shop], &[]), &api, None);
+        assert!(warnings.concat().contains("sticky cookie"), "{warnings:?}");
+    }
 }
