@@ -250,7 +250,6 @@ impl Local for LocalService {
             .map_err(|error| refused(&error))?;
         Ok(Response::new(answer(stored)))
     }
-
 }
 
 fn initialized(made: InitOutcome) -> wire::InitAnswer {

@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 pub use skep_docker::rfc3339;
-use skep_proto::time::WallTime;
 
 /// A monotonic clock in milliseconds since the Unix epoch. Copies show the same time.
 #[derive(Clone, Copy, Debug)]
@@ -38,9 +37,4 @@ impl Default for Clock {
 /// Returns a duration in milliseconds, saturating.
 pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-/// Returns the current wall time.
-pub(crate) fn wall_time() -> WallTime {
-    WallTime::from_unix_millis(Clock::new().now())
 }

@@ -50,4 +50,3 @@ pub use manager::{
     Bootstrap, Config, Manager, ManagerStats, ProblemLabels, StartError, UserService,
 };
 pub use raft::{ElectionTimeout, Vault, VaultError};
-pub use raft_store::wall_time;

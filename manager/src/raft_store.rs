@@ -4,7 +4,7 @@
 //! by this manager's monotonic clock, and wall time for display.
 
 use std::sync::Arc;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use skep_proto::ids::{RaftId, RequestId};
@@ -145,7 +145,7 @@ impl RaftStore {
     pub(crate) async fn propose_unchecked(&self, entry: Entry) -> Result<Outcome, ProposeError> {
         let entry = Entry {
             time: self.now(),
-            wall: wall_time(),
+            wall: WallTime::now(),
             changes: self.compacted(entry.changes),
             ..entry
         };
@@ -164,12 +164,4 @@ impl RaftStore {
         };
         changes.into_iter().map(compact).collect()
     }
-}
-
-/// Returns the current wall-clock time, for display.
-pub fn wall_time() -> WallTime {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -1,6 +1,6 @@
 //! Cluster time and wall-clock time, as distinct types so that they cannot be mixed.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 /// Cluster time: milliseconds since the cluster was created. Each log entry carries it, `apply` keeps the maximum, and
 /// the leader advances it by its monotonic clock. All decisions use it.
@@ -41,7 +41,28 @@ impl ClusterTime {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct WallTime(u64);
 
+/// Returns the nanoseconds since 1970-01-01T00:00Z, or 0 for an earlier time.
+pub fn unix_nanos(time: SystemTime) -> u64 {
+    u64::try_from(since_1970(time).as_nanos()).unwrap_or(u64::MAX)
+}
+
+fn since_1970(time: SystemTime) -> Duration {
+    let since = time.duration_since(SystemTime::UNIX_EPOCH);
+    since.unwrap_or_default()
+}
+
+impl From<SystemTime> for WallTime {
+    fn from(time: SystemTime) -> Self {
+        Self(u64::try_from(since_1970(time).as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 impl WallTime {
+    /// Reads this machine's clock.
+    pub fn now() -> Self {
+        SystemTime::now().into()
+    }
+
     /// Returns the time `millis` milliseconds after 1970-01-01T00:00Z.
     pub const fn from_unix_millis(millis: u64) -> Self {
         Self(millis)

@@ -211,6 +211,7 @@ fn pure_stays_pure(path: &str, text: &str) -> Vec<String> {
             "std::process",
             "std::os",
             "SystemTime::now",
+            "WallTime::now",
         ];
         let reaches = reaches.into_iter().find(|what| line.contains(what));
         let given = |word: &str| {

@@ -14,6 +14,7 @@ use skep_proto::file::{Content, FileId};
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::spec::PublishMode;
 use skep_proto::task::TaskState;
+use skep_proto::time::WallTime;
 use skep_proto::view::View;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
@@ -25,7 +26,7 @@ use crate::agent::task::{Contents, DesiredTask, Driver, DriverDeps, TaskAssignme
 use crate::cluster::report::Outbox;
 use crate::containers::health::log::HealthLog;
 use crate::containers::{ExecError, RecoveredContainer, RecoveredStage};
-use crate::node::clock::{Clock, wall_now};
+use crate::node::clock::Clock;
 use skep_proto::error::with_causes;
 
 pub mod db;
@@ -471,7 +472,7 @@ fn with_stops_of(current: &Assignment, next: &Assignment) -> Assignment {
 /// Returns the state of a task that has just been assigned.
 fn unstarted() -> Local {
     Local {
-        since: wall_now(),
+        since: WallTime::now(),
         ..Local::default()
     }
 }

@@ -261,7 +261,7 @@ impl Backups {
 
         repository.activity.enter("uploading");
         let mut response = repository.save(&entry, &directories, dump).await?;
-        response.saved.get_or_insert_default().pause_ms = millis(pause);
+        response.saved.get_or_insert_default().pause_ms = wire::millis(pause);
         Ok(response)
     }
 
@@ -338,10 +338,6 @@ async fn blocking<T: Send + 'static>(
 ) -> Result<T, BackupError> {
     let done = skep_runtime::blocking::spawn(work).await;
     done.map_err(|error| BackupError::Failed(format!("the step was interrupted: {error}")))?
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Creates a directory that only root may enter: a copy has the modes of its source, with set-user-ID programs and devices.

@@ -54,7 +54,6 @@ use crate::containers::table::Containers;
 use crate::volumes::Volumes;
 pub(crate) use control::StopOptions;
 pub(crate) use debug::DebugContainer;
-pub(crate) use events::now_ns;
 pub(crate) use handle::{Access, AttachTarget, Handle};
 pub(crate) use tasks::TaskSources;
 

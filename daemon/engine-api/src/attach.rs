@@ -3,6 +3,7 @@
 use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
 use http::header::UPGRADE;
+use skep_proto::time::WallTime;
 use skep_proto::wire::{self, exec_input, exec_output};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -12,7 +13,6 @@ use crate::exec::{self, Input, Outputs, Process};
 use crate::request::Call;
 use crate::response::{Framing, Reply, streamed};
 use crate::standalone::conflict;
-use crate::time::now_ms;
 use crate::{containers, logs, rpc};
 
 /// Returns the output that a container has logged so far.
@@ -20,7 +20,7 @@ async fn logged(call: &Call, reference: String) -> Result<Outputs> {
     let request = wire::ContainerLogsRequest {
         reference,
         range: Some(wire::LogRange {
-            until_ns: Some((now_ms() + 1).saturating_mul(1_000_000)),
+            until_ns: Some((WallTime::now().unix_millis() + 1).saturating_mul(1_000_000)),
             ..Default::default()
         }),
     };

@@ -12,6 +12,7 @@ use skep_proto::container_id;
 use skep_proto::ids::TaskId;
 use skep_proto::image::familiar;
 use skep_proto::spec::Protocol;
+use skep_proto::time::WallTime;
 use skep_proto::unit;
 use skep_proto::wire;
 use skep_proto::wire::container_act_request::What;
@@ -24,7 +25,6 @@ use crate::phrases::{Operation, Phrase};
 use crate::request::Call;
 use crate::response::{Reply, empty, keep_only, ok, without_nulls};
 use crate::rpc::{self, Backend};
-use crate::time::now_ms;
 
 const SIGKILL: i32 = 9;
 /// How long the inspection of a container waits for a leader to describe its task.
@@ -68,7 +68,7 @@ pub fn is_running(container: &wire::ContainerEntry) -> bool {
 
 /// Formats the time since `then_ms`, such as `5 minutes`.
 fn age(then_ms: u64) -> String {
-    let seconds = now_ms().saturating_sub(then_ms) / 1000;
+    let seconds = WallTime::now().unix_millis().saturating_sub(then_ms) / 1000;
     match seconds {
         0 => "Less than a second".to_owned(),
         1 => "1 second".to_owned(),

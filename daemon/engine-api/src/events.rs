@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use skep_proto::container_id;
 use skep_proto::event::{Action, Event, EventKind};
+use skep_proto::time::WallTime;
 use skep_proto::wire::{self, events_answer::Answer, moment::Moment};
 
 use crate::access::Access;
@@ -14,7 +15,6 @@ use crate::models::{self, Actor, LegacyEvent};
 use crate::request::Call;
 use crate::response::{JSON, Reply, Sink, line, streamed};
 use crate::rpc::{self, Backend, Responses};
-use crate::time::now_ms;
 
 /// Interval between attempts to reach this node's manager.
 const POLL: Duration = Duration::from_millis(500);
@@ -201,7 +201,9 @@ impl Subscription {
 
     /// Waits for the next attempt. Returns `false` if the stream is over.
     async fn pause(&self) -> bool {
-        let open = self.until_ms.is_none_or(|until| now_ms() < until);
+        let open = self
+            .until_ms
+            .is_none_or(|until| WallTime::now().unix_millis() < until);
         if open {
             tokio::time::sleep(POLL).await;
         }
@@ -308,7 +310,7 @@ pub async fn stream(call: Call) -> Reply {
         until: until_ms.map(|it| moment(Moment::WallMs(it))),
         ..Default::default()
     };
-    let started = moment(Moment::WallMs(now_ms()));
+    let started = moment(Moment::WallMs(WallTime::now().unix_millis()));
 
     // All sources start before the response, so that a client misses nothing that it does next. Some clients do not wait
     // for the response, so the node's events count from the arrival of the request.

@@ -8,10 +8,11 @@ use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 use skep_client::{Dialect, PruneOptions};
+use skep_proto::time::WallTime;
 use skep_proto::{unit, wire};
 
 use crate::error::{Error, Result};
-use crate::time::{now_ms, unix_nanos};
+use crate::time::unix_nanos;
 
 /// The filters of a request.
 #[derive(Clone, Debug)]
@@ -108,7 +109,11 @@ fn parse_time_ms(text: &str) -> Option<u64> {
         return Some(nanos / 1_000_000);
     }
     if let Ok(age) = unit::duration(text) {
-        return Some(now_ms().saturating_sub(wire::millis(age)));
+        return Some(
+            WallTime::now()
+                .unix_millis()
+                .saturating_sub(wire::millis(age)),
+        );
     }
 
     // As in Docker, a time without a zone is in the daemon's.

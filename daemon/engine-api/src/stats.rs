@@ -5,13 +5,14 @@ use std::time::Duration;
 use procfs_core::{FromRead, Uptime};
 use skep_docker::nanoseconds;
 use skep_proto::container_id;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use crate::error::{Error, Result};
 use crate::models::{self, CpuStats, CpuUsage, Stats};
 use crate::request::Call;
 use crate::response::{JSON, Reply, line, streamed};
-use crate::time::{now_ms, rfc3339};
+use crate::time::rfc3339;
 use crate::{containers, rpc};
 
 /// Docker's CPU counters. Clients compute a percentage from the difference between two samples.
@@ -68,7 +69,7 @@ impl Counters {
             details: details.clone(),
         };
         let previous = self.last.replace(current.clone()).unwrap_or_default();
-        let preread = std::mem::replace(&mut self.read, rfc3339(now_ms()));
+        let preread = std::mem::replace(&mut self.read, rfc3339(WallTime::now().unix_millis()));
 
         let bytes = [("read", stats.block_read), ("write", stats.block_written)];
         let bytes = bytes.map(|(operation, value)| models::BlkioEntry {

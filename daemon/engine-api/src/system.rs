@@ -9,6 +9,7 @@ use skep_docker::model::{given, to_json};
 use skep_docker::read::ApiVersion;
 use skep_proto::ids::NodeId;
 use skep_proto::node::Node;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use crate::error::{Error, Result};
@@ -17,7 +18,7 @@ use crate::models::{self, Peer, SwarmInfo};
 use crate::request::Call;
 use crate::response::{self, Reply, ok};
 use crate::rpc::{self, Backend};
-use crate::time::{now_ms, rfc3339};
+use crate::time::rfc3339;
 use crate::{containers, images, swarm, volumes};
 
 pub const OLDEST: ApiVersion = ApiVersion(1, 24);
@@ -163,7 +164,7 @@ async fn node_info(call: Call, status: wire::StatusAnswer) -> Reply {
         arch: machine.arch,
         cpus: machine.cpus,
         memory: machine.memory,
-        time: rfc3339(now_ms()),
+        time: rfc3339(WallTime::now().unix_millis()),
         index: "https://index.docker.io/v1/",
         labels: machine.labels.iter().map(label).collect(),
         security: security_options(&machine.features),

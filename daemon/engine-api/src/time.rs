@@ -15,11 +15,6 @@ pub fn rfc3339(millis: u64) -> String {
     skep_docker::rfc3339(skep_proto::time::WallTime::from_unix_millis(millis))
 }
 
-/// Returns the wall time in milliseconds since 1970.
-pub fn now_ms() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
-}
-
 #[cfg(test)]
 mod tests {
     use super::unix_nanos;

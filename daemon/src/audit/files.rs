@@ -8,9 +8,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::time::unix_nanos;
 use skep_proto::wire;
 
 /// Stands for a caller without a valid token. No user has a colon in the name.
@@ -53,15 +54,6 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-fn nanos(time: SystemTime) -> u64 {
-    u64::try_from(
-        time.duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_nanos(),
-    )
-    .unwrap_or(u64::MAX)
-}
-
 /// An oversized request is recorded too.
 fn bounded(text: &str) -> String {
     match text.split_at(text.floor_char_boundary(MAX_TEXT_BYTES)) {
@@ -74,7 +66,7 @@ impl Entry {
     pub(crate) fn new(by: &str, action: &str, object: &str, result: Outcome) -> Self {
         // The last digits tell the calls of one microsecond apart.
         static SEQUENCE: AtomicU64 = AtomicU64::new(0);
-        let at_ns = nanos(SystemTime::now()) / 1000 * 1000
+        let at_ns = unix_nanos(SystemTime::now()) / 1000 * 1000
             + SEQUENCE.fetch_add(1, Ordering::Relaxed) % 1000;
 
         Self {
@@ -150,7 +142,7 @@ fn segments(directory: &Path, prefix: &str) -> io::Result<Vec<Segment>> {
             caller: caller.to_owned(),
             first_ns: first_ns.parse().ok()?,
             // The clock of a file system is coarse.
-            last_ns: nanos(about.modified().ok()?).saturating_add(2_000_000_000),
+            last_ns: unix_nanos(about.modified().ok()?).saturating_add(2_000_000_000),
             bytes: about.len().max(MIN_SEGMENT_BYTES),
             path: entry.path(),
         })
@@ -241,7 +233,7 @@ impl Writer {
 
     /// Removes old segments, and writes down what is missing.
     pub(super) fn catch_up(&mut self, lost: u64) {
-        let now_ns = nanos(SystemTime::now());
+        let now_ns = unix_nanos(SystemTime::now());
         if now_ns.abs_diff(self.expired_ns) >= HOUR_NS {
             self.expired_ns = now_ns;
             self.current
@@ -309,7 +301,7 @@ impl Writer {
         let segment = path_of(*first_ns).metadata().ok();
         let segment = segment.filter(|about| about.len() < SEGMENT_BYTES);
         if segment.is_none() {
-            *first_ns = nanos(SystemTime::now());
+            *first_ns = unix_nanos(SystemTime::now());
             self.expired_ns = 0;
             fs::DirBuilder::new()
                 .recursive(true)
@@ -639,7 +631,7 @@ mod tests {
     #[test]
     fn a_page_reads_only_the_segments_that_have_its_calls() {
         let directory = tempfile::tempdir().unwrap();
-        let now_ns = nanos(SystemTime::now());
+        let now_ns = unix_nanos(SystemTime::now());
         let mut total = 0;
         for segment in 0..50 {
             let first_ns = now_ns - (50 - segment) * 10_000_000_000;
@@ -655,7 +647,7 @@ mod tests {
                 .join(format!("calls-{first_ns}-anna.jsonl"));
             let mut file = File::create(path).unwrap();
             file.write_all(text.as_bytes()).unwrap();
-            file.set_modified(UNIX_EPOCH + Duration::from_nanos(first_ns + 100))
+            file.set_modified(SystemTime::UNIX_EPOCH + Duration::from_nanos(first_ns + 100))
                 .unwrap();
         }
 

@@ -1,6 +1,5 @@
 //! Image load and import: stores images on this node and publishes their names to the cluster.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -334,7 +333,6 @@ impl Node {
         }
         Ok(())
     }
-
 }
 
 /// Waits briefly for a removal of names from the cluster.

@@ -12,6 +12,7 @@ use skep_proto::cluster::Cluster;
 use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::image::{BUILT_IN, Image};
 use skep_proto::node::Role;
+use skep_proto::time::WallTime;
 
 use super::state::{Active, IDENTITY_MISSING, InitOutcome, LOCKED, MANAGER, Node, Phase};
 use crate::membership::Membership;
@@ -72,7 +73,7 @@ impl Node {
             named_by: None,
         };
         let membership = Membership::new(cluster.id, node, advertise, listen).alone(raft);
-        let mut first = bootstrap::first_node(node, skep_manager::wall_time(), advertise);
+        let mut first = bootstrap::first_node(node, WallTime::now(), advertise);
         // Its first session reports the rest. The level decides whether the restore starts the records of volumes.
         first.description.level = skep_proto::level::KNOWN;
         let survivor = Survivor {

@@ -10,7 +10,7 @@ use skep_proto::ids::RequestId;
 use skep_proto::level::Feature;
 use skep_proto::service::Service;
 use skep_proto::spec::STACK_LABEL;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire;
 use skep_proto::wire::backups_server::Backups;
 use tonic::{Request, Response, Status};
@@ -21,8 +21,7 @@ use crate::actor;
 use crate::backups::calls::{self, BackupCalls, Session, write_entry};
 use crate::backups::catalog::{self, Listing, Wanted};
 use crate::backups::{check, passwords, restores, runs, sources, switch};
-use crate::raft_store::wall_time;
-use crate::record::backups::{millis, write_phase, write_saved};
+use crate::record::backups::{write_phase, write_saved};
 use crate::rpc::{errors, resolve};
 use crate::stacks::refresh;
 use crate::state::backups::{CLUSTER, DumpStage, Edit, Restore, Script, ScriptStage};
@@ -57,7 +56,7 @@ impl Backups for Control {
             if name != CLUSTER && !state.backup_records().contains_key(&name) {
                 name = resolve::service(state, &name)?.spec.name.clone();
             }
-            let change = runs::cancel(state, &name, wall_time());
+            let change = runs::cancel(state, &name, WallTime::now());
             Ok(vec![change.ok_or_else(|| {
                 Status::failed_precondition("no such backup is running")
             })?])
@@ -316,7 +315,7 @@ impl Backups for Control {
         entry.sources.clone_from(&restore.sources);
         Ok(Response::new(wire::StartRestoreResponse {
             node: state.host(restore.node),
-            age_ms: wall_time().unix_millis().saturating_sub(entry.time_ms),
+            age_ms: WallTime::now().unix_millis().saturating_sub(entry.time_ms),
             backup: Some(entry),
             missing: switch::missing(&state, &restore),
             warnings: warnings.unwrap_or_default(),
@@ -346,8 +345,8 @@ impl Backups for Control {
             phase: write_phase(restore.phase),
             error: restore.error.clone(),
             node_down: state.is_down(restore.node),
-            fetch_ms: millis(restore.fetch_time),
-            start_ms: millis(restore.start_time),
+            fetch_ms: wire::millis(restore.fetch_time),
+            start_ms: wire::millis(restore.start_time),
             renamed: restore.renamed.clone(),
             obstacle: restore.obstacle.clone(),
             missing_bytes: restore.missing_bytes,
@@ -590,7 +589,7 @@ impl Control {
         }
         Ok(wire::StartRestoreResponse {
             node: state.host(restore.node),
-            age_ms: millis(capture.age(now, wall_time())),
+            age_ms: wire::millis(capture.age(now, WallTime::now())),
             ..Default::default()
         })
     }

@@ -1,10 +1,10 @@
 //! The drills that cause no fault: those of restores, and of the cluster's capacity.
 
 use skep_proto::level::Feature;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use super::Control;
-use crate::raft_store::wall_time;
 use crate::state::{CapacityDrill, Change, Entry, State};
 
 /// Keeps the record of a large cluster small.
@@ -70,7 +70,7 @@ impl Control {
         }
         let failed = losses.iter().filter(|loss| !loss.survives).take(MAX_FAILED);
         let change = Change::AddCapacityDrill(CapacityDrill {
-            at: wall_time(),
+            at: WallTime::now(),
             by: crate::actor::current_actor(),
             key: key.to_owned(),
             failed: failed.map(|loss| loss.name.clone()).collect(),

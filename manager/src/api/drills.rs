@@ -10,13 +10,12 @@ use skep_proto::drill::{
 };
 use skep_proto::ids::{DrillId, NodeId, RequestId};
 use skep_proto::suggest::similar_names;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use tonic::{Code, Status};
 
 use super::Control;
 use crate::actor;
 use crate::drills::{DrillImpact, DrillOptions, Target, Variant, assess};
-use crate::raft_store::wall_time;
 use crate::rpc::resolve;
 use crate::state::{Answer, Change, State};
 
@@ -146,7 +145,7 @@ impl Control {
             fill: (options.kind == DrillKind::Disk).then_some(options.fill),
             target: found.target.clone(),
             by: actor::current_actor(),
-            begun: wall_time(),
+            begun: WallTime::now(),
             begun_at: self.store.now(),
             fuse: START_DELAY,
             lasts,
@@ -199,7 +198,7 @@ impl Control {
             }
             let mut ended = Drill::clone(&drill);
             ended.end = Some(DrillEnd {
-                at: wall_time(),
+                at: WallTime::now(),
                 verdict: verdict.clone(),
                 report: report.clone(),
             });

@@ -22,7 +22,6 @@ use super::drills::{DrillArgs, state_name};
 use crate::drills::{AffectedService, DrillImpact, DrillOptions, Variant, behind, node_costs};
 use crate::plan::costs::Effect;
 use crate::plan::{ServiceSummary, service_summary};
-use crate::raft_store::wall_time;
 use crate::rpc::{errors, forward};
 use crate::state::{EventPosition, State};
 
@@ -225,7 +224,7 @@ impl Control {
         let task = drill.task.and_then(|id| state.task(id));
         let late = behind(state, &seen, &networks);
         wire::DrillPicture {
-            at_ms: wall_time().unix_millis(),
+            at_ms: WallTime::now().unix_millis(),
             drill: Some(drill.into()),
             node_state: node_state.to_string(),
             node_present: self.live.present(drill.node),

@@ -21,7 +21,6 @@ use tonic::codegen::BoxStream;
 use super::Control;
 use super::event_filter::EventFilter;
 use super::watch::MIN_INTERVAL;
-use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{EventPosition, State};
 
@@ -277,7 +276,7 @@ impl Reader {
             Some(Moment::Wall(until)) => {
                 let left = until
                     .unix_millis()
-                    .saturating_sub(wall_time().unix_millis());
+                    .saturating_sub(WallTime::now().unix_millis());
                 (left > 0).then(|| Duration::from_millis(left).min(QUORUM_CHECK_INTERVAL))
             }
         }

@@ -18,6 +18,7 @@ use skep_proto::ids::{RequestId, ServiceId};
 use skep_proto::service::{Service, Update, UpdateState};
 use skep_proto::spec::{FileUse, STACK_LABEL, ServiceSpec};
 use skep_proto::template::TemplateError;
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 use tonic::{Code, Status};
 
@@ -27,7 +28,6 @@ use super::run_mode::RunMode;
 use super::{Control, routes};
 use crate::access::Access;
 use crate::plan::{Author, revised};
-use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::stacks::rollback;
 use crate::state::owners::Owner;
@@ -235,7 +235,7 @@ impl Control {
 /// Returns the change that gives the file new content, or only new labels.
 fn renewed(state: &State, old: &File, request: &RotateOptions, same: bool) -> Change {
     let mut file = File {
-        updated: wall_time(),
+        updated: WallTime::now(),
         ..File::clone(old)
     };
     if let Some(labels) = &request.labels {
@@ -266,7 +266,7 @@ fn renewed(state: &State, old: &File, request: &RotateOptions, same: bool) -> Ch
 fn revision(number: u64, content: &Content, rotation: Rotation) -> FileRevision {
     FileRevision {
         number,
-        at: wall_time(),
+        at: WallTime::now(),
         by: actor::current_actor(),
         size: u64::try_from(content.bytes().len()).unwrap_or(u64::MAX),
         rotation,
@@ -463,7 +463,7 @@ fn repinned(state: &State, old: &Service, id: FileId) -> Option<Service> {
     let author = Author {
         by: actor::current_actor(),
         why: rotation_reason(file),
-        at: wall_time(),
+        at: WallTime::now(),
     };
     behind.then(|| revised(state, old, spec, author))
 }

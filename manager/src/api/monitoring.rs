@@ -6,6 +6,7 @@ use std::time::Duration;
 use skep_proto::encryption::EncryptionStage;
 use skep_proto::ids::NodeId;
 use skep_proto::node::NodeState;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 use skep_proto::wire::monitoring_server::Monitoring;
 use tokio::task::JoinError;
@@ -16,7 +17,6 @@ use crate::access::Access;
 use crate::leader::lost_quorum;
 use crate::leader::monitor::Listing;
 use crate::problems::{causes, service_status};
-use crate::raft_store::wall_time;
 use crate::state::Problem;
 
 /// A new leader hears from the last of its followers within this time.
@@ -57,7 +57,10 @@ impl Monitoring for Control {
             ));
         }
 
-        let lost = self.monitor.leaderless_since().unwrap_or_else(wall_time);
+        let lost = self
+            .monitor
+            .leaderless_since()
+            .unwrap_or_else(WallTime::now);
         let listing = lost_quorum::list(&self.store, reachable, lost);
         let listing = listing.await.map_err(|error| not_listed(&error))?;
         self.show_status(&listing, &request).map(Response::new)

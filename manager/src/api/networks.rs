@@ -7,13 +7,13 @@ use skep_proto::ids::{NetworkId, RequestId};
 use skep_proto::image::Image;
 use skep_proto::network::{NetworkSpec, Predefined, unsupported_reason};
 use skep_proto::spec::{PublishMode, ServiceSpec};
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 use tonic::Status;
 
 use super::{Control, retry_on_conflict, warnings};
 use crate::access::Access;
 use crate::plan;
-use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{Answer, Change, State};
 
@@ -155,7 +155,7 @@ pub(super) fn authorized_creation(
             spec.name
         )));
     }
-    let network = plan::new_network(state, id, spec.clone(), wall_time())
+    let network = plan::new_network(state, id, spec.clone(), WallTime::now())
         .map_err(|error| Status::failed_precondition(error.to_string()))?;
     Ok(Change::PutNetwork(Arc::new(network)))
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use skep_proto::cluster::{Cluster, JoinSecrets};
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::node::{ManagerStatus, Node, NodeSpec, NodeState, Role};
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 use tonic::Status;
 
@@ -123,7 +124,7 @@ impl Control {
             )));
         }
 
-        let mut changes = fence::end_stranded(&state, node.id, crate::raft_store::wall_time());
+        let mut changes = fence::end_stranded(&state, node.id, WallTime::now());
         changes.push(Change::DeleteNode {
             node: node.id,
             version: node.version,

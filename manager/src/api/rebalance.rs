@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::run_mode::RunMode;
 use super::{Control, retry_on_conflict};
-use crate::plan::rebalance::{self, RebalanceScope};
+use crate::plan::rebalance::RebalanceScope;
 use crate::rpc::resolve;
 use crate::scaling;
 use crate::scaling::calls::{Services, plan_rebalance, replicated_services};

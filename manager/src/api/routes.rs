@@ -11,7 +11,7 @@ use skep_proto::rollout::{self, Outcome, OutcomeState, RequestKind, Until};
 use skep_proto::route::Route;
 use skep_proto::service::Service;
 use skep_proto::task::Slot;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::token::TokenRole;
 use skep_proto::wire;
 use skep_proto::wire::routing_server::Routing;
@@ -22,7 +22,6 @@ use super::{Control, retry_on_conflict};
 use crate::actor;
 use crate::plan::routes::sites;
 use crate::plan::routes::traefik::with_options;
-use crate::raft_store::wall_time;
 use crate::routes::{self, Backend, Backends, Served, Settings, certificates, migration, pem};
 use crate::rpc::errors;
 use crate::state::{Answer, Change, State};
@@ -49,7 +48,7 @@ impl Routing for Control {
             let order =
                 certificates::order_for(&wanted, &route.host).filter(|_| route.tls.is_some());
             let issued = order.and_then(|it| state.certificate(&it.host)?.issued.as_ref());
-            let due = order.filter(|it| it.is_due(&state, wall_time()));
+            let due = order.filter(|it| it.is_due(&state, WallTime::now()));
             let message = due.map(|it| {
                 it.obstacle(&state, self.store.now())
                     .unwrap_or_else(|| "being issued".to_owned())
@@ -309,7 +308,7 @@ impl Control {
                 &|| self.live.proxies().route_index(state),
                 &self.live.proxies().reports(),
                 &self.live.proxies().dns_report(),
-                (now, wall_time()),
+                (now, WallTime::now()),
             )
         {
             return (outcome, Some(now.after(POLL_INTERVAL)));

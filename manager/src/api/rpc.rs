@@ -10,6 +10,7 @@ use skep_proto::limits::REASON;
 use skep_proto::network::NetworkSpec;
 use skep_proto::node::{NodeSpec, Role};
 use skep_proto::spec::ServiceSpec;
+use skep_proto::time::WallTime;
 use skep_proto::wire::{self, WireError, WireId};
 use tonic::{Request, Response, Status};
 
@@ -23,7 +24,6 @@ use crate::access::Access;
 use crate::actor;
 use crate::plan::Author;
 use crate::plan::stop::Guard;
-use crate::raft_store::wall_time;
 use crate::rpc::{errors, limits, resolve};
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -47,7 +47,7 @@ fn stale(read: Option<wire::Read>) -> bool {
 fn author(by: String, why: String) -> Result<Author, Status> {
     limits::check(REASON, "--reason", why.len())?;
     limits::check(REASON, "by", by.len())?;
-    let (at, by) = (wall_time(), actor::author(by));
+    let (at, by) = (WallTime::now(), actor::author(by));
     Ok(Author { by, why, at })
 }
 

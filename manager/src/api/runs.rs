@@ -5,6 +5,7 @@ use std::sync::Arc;
 use skep_proto::ids::ServiceId;
 use skep_proto::run::RunClient;
 use skep_proto::spec::ContainerSpec;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 use skep_proto::wire::runs_server::Runs;
 use tonic::{Request, Response, Status};
@@ -16,7 +17,6 @@ use crate::access::Access;
 use crate::actor;
 use crate::jobs::runs;
 use crate::plan::{Author, new_service};
-use crate::raft_store::wall_time;
 use crate::state::{Answer, Change};
 
 #[tonic::async_trait]
@@ -72,7 +72,7 @@ impl Runs for Control {
             let author = Author {
                 by: actor::current_actor(),
                 why: String::new(),
-                at: wall_time(),
+                at: WallTime::now(),
             };
             let id = ServiceId::new(rand::random());
             let job = new_service(id, Arc::new(spec), service.logins.clone(), author);

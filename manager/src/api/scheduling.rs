@@ -22,7 +22,6 @@ use crate::cron;
 use crate::drills::displacement_refusals;
 use crate::images::placement::for_failover;
 use crate::plan::{self, Liveness, predict_loss};
-use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{Answer, Change, RunStatus, State};
 
@@ -297,7 +296,7 @@ impl Control {
         if services::answered(&state, request)? == Some(service.id) {
             return Ok(service.id);
         }
-        let changed = change(&state, &service, (self.store.now(), wall_time()));
+        let changed = change(&state, &service, (self.store.now(), WallTime::now()));
         if let Some(change) = changed.map_err(Status::failed_precondition)? {
             self.commit(request, Answer::Service(service.id), vec![change])
                 .await?;

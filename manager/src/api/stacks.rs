@@ -9,6 +9,7 @@ use skep_proto::level::Feature;
 use skep_proto::limits::{REASON, REFERENCE, TEXT};
 use skep_proto::spec::STACK_IMAGE_LABEL;
 use skep_proto::task::Slot;
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 use skep_proto::wire::stacks_server::Stacks;
 use skep_proto::wire::{self, WireId};
@@ -20,7 +21,6 @@ use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::actor;
 use crate::plan::version;
-use crate::raft_store::wall_time;
 use crate::record::stacks::{read_member, write_failure, write_phase};
 use crate::rpc::{errors, limits};
 use crate::stacks::requests::{self, ClientStep};
@@ -77,7 +77,7 @@ impl Stacks for Control {
         let mut spec = ReleaseSpec {
             stack,
             by: actor::current_actor(),
-            created: wall_time(),
+            created: WallTime::now(),
             why: message.why,
             commit: message.commit,
             atomic: message.atomic,

@@ -15,7 +15,6 @@ use tonic::{Request, Response, Status};
 use super::{Control, require, retry_on_conflict};
 use crate::access::validate_grant;
 use crate::actor;
-use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::stacks::{Grant, StackRecord};
 use crate::state::{Answer, Change};
@@ -58,7 +57,7 @@ impl wire::tokens_server::Tokens for Control {
             let token = Token {
                 id,
                 version: 0,
-                created: wall_time(),
+                created: WallTime::now(),
                 by: actor::current_actor(),
                 expires,
                 spec,
@@ -243,6 +242,6 @@ fn ends(duration_ms: Option<u64>) -> Result<Option<WallTime>, Status> {
             "--expires: a token must be valid for at least {MIN_LIFETIME:?}"
         )));
     }
-    let ends = wall_time().unix_millis().saturating_add(lasts);
+    let ends = WallTime::now().unix_millis().saturating_add(lasts);
     Ok(Some(WallTime::from_unix_millis(ends)))
 }

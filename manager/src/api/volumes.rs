@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use skep_proto::ids::{NodeId, RequestId};
 use skep_proto::level::Feature;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use skep_proto::wire::cluster_volumes_server::ClusterVolumes;
 use skep_proto::wire::node_volumes_client::NodeVolumesClient;
 use skep_proto::wire::volume_users_server::VolumeUsers;
@@ -19,7 +19,6 @@ use tonic::{Request, Response, Status};
 use super::{Control, require, retry_on_conflict};
 use crate::access::Access;
 use crate::plan::{fence, level, standby, standby_copy, volume_home, volume_plugins};
-use crate::raft_store::wall_time;
 use crate::rpc::{errors, resolve};
 use crate::state::{Answer, Standby, StandbyPhase, State, VolumeOperation};
 use crate::volumes::calls::{VolumeCalls, in_time};
@@ -152,7 +151,7 @@ fn promotion_response(
     (node, copy): (NodeId, Option<&Standby>),
     now: ClusterTime,
 ) -> wire::PromoteStandbyResponse {
-    let gap = copy.and_then(|copy| standby::gap(state, copy, now, wall_time()));
+    let gap = copy.and_then(|copy| standby::gap(state, copy, now, WallTime::now()));
     // A removed node has no name, and no time of its loss.
     let source = copy.and_then(|copy| state.node(copy.source));
     let later = copy.zip(source).map(|(copy, source)| {
@@ -220,7 +219,7 @@ impl Control {
 
         let now = self.store.now();
         let declare_off = |copy| match message.force {
-            true => fence::declare_off(&state, copy, wall_time()),
+            true => fence::declare_off(&state, copy, WallTime::now()),
             false => Vec::new(),
         };
         let is_on = |copy| {

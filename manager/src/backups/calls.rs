@@ -26,8 +26,8 @@ use super::{sources, unavailable};
 use crate::decision::{BackupCall, BackupOutput, Output};
 use crate::plan::own_images::cluster_only;
 use crate::raft::Published;
-use crate::raft_store::{RaftStore, wall_time};
-use crate::record::backups::{millis, read_saved};
+use crate::raft_store::RaftStore;
+use crate::record::backups::read_saved;
 use crate::record::write_standby;
 use crate::recovery::Backup;
 use crate::rpc::errors;
@@ -530,7 +530,7 @@ impl BackupCalls {
             repository: session.repository,
             backup: Some(entry),
             dump: dumps::command(&state, service, part)?,
-            max_pause_ms: millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
+            max_pause_ms: wire::millis(max_pause.unwrap_or(BackupOptions::DEFAULT_MAX_PAUSE)),
             cluster_state,
             seal_state: state.has(Feature::StateKey),
         };
@@ -584,7 +584,7 @@ impl BackupCalls {
         let pruned = state.backup_maintenance().pruned.unix_millis();
         drop(state);
 
-        let prune = wall_time().unix_millis().abs_diff(pruned) >= PRUNE_INTERVAL_MS;
+        let prune = WallTime::now().unix_millis().abs_diff(pruned) >= PRUNE_INTERVAL_MS;
         if prune || !expired.is_empty() {
             // Also in a first attempt: each backup or restore that comes before the retry makes that a first one again.
             self.clear_locks(&mut session, Lock::Exclusive).await?;
@@ -712,7 +712,7 @@ fn describe(state: &State, service: &str, part: &Part, host: &str) -> Snapshot {
         files: (state.service_named(service)).map_or_else(Vec::new, |service| {
             sources::beside_dump(state, service, part)
         }),
-        time: wall_time(),
+        time: WallTime::now(),
         sources: part
             .sources
             .iter()

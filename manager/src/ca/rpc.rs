@@ -15,6 +15,7 @@ use skep_proto::ids::{NodeId, RaftId};
 use skep_proto::node::{
     Availability, ManagerStatus, Node, NodeDescription, NodeSpec, NodeState, NodeStatus, Role,
 };
+use skep_proto::time::WallTime;
 use skep_proto::unlock::Autolock;
 use skep_proto::wire::ca_server::Ca;
 use skep_proto::wire::{self, WireError, WireId};
@@ -23,7 +24,7 @@ use tonic::{Request, Response, Status};
 use super::issue::issue;
 use super::{authorize_rejoin, grant};
 use crate::plan::level;
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::rpc::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
 use crate::state::{Answer, Change, Entry, State};
 
@@ -178,7 +179,7 @@ fn new_node(id: NodeId, role: Role, message: &wire::JoinRequest, at: SocketAddr)
     Node {
         id,
         version: 0,
-        created: wall_time(),
+        created: WallTime::now(),
         spec: NodeSpec {
             name: String::new(),
             labels: message

@@ -7,12 +7,11 @@ use skep_proto::drill::{
     Drill, DrillAck, DrillKind, Fault, FaultTarget, MAX_ERROR_CHARS, UndoReport,
 };
 use skep_proto::ids::{DrillId, NodeId};
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 
 use super::Dispatch;
 use crate::drills::recheck;
 use crate::plan::cluster_ports;
-use crate::raft_store::wall_time;
 use crate::state::{Change, Entry, State};
 
 /// Maximum number of attempts to commit a node's report while others modify the drill.
@@ -62,7 +61,7 @@ impl Guard {
             return None;
         }
         let waited = |it: &DrillAck| {
-            wall_time()
+            WallTime::now()
                 .unix_millis()
                 .saturating_sub(it.accepted.unix_millis())
         };
@@ -168,7 +167,7 @@ fn with_report(
     }
     let mut new = Drill::clone(drill);
     new.obeyed = Some(DrillAck {
-        accepted: known.map_or_else(wall_time, |known| known.accepted),
+        accepted: known.map_or_else(WallTime::now, |known| known.accepted),
         undone: undone.map(|undone| UndoReport {
             error: undone.error.chars().take(MAX_ERROR_CHARS).collect(),
             ..undone.clone()

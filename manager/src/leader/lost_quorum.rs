@@ -21,7 +21,7 @@ use super::{LeaderState, connect_back};
 use crate::notify::calls::{Deliveries, WebhookCalls};
 use crate::peers::Peers;
 use crate::problems::{Facts, Tracker, kind};
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::state::Problem;
 use crate::state::webhooks::{Announcement, Message, WebhookFormat};
 
@@ -59,7 +59,7 @@ pub(crate) async fn list(
     let state = store.stale();
     let facts = Facts {
         now: store.now(),
-        wall: wall_time(),
+        wall: WallTime::now(),
         lacks_quorum: true,
         voters: store.voters(&state).count,
         reachable,
@@ -109,7 +109,7 @@ impl Announcer {
         while leader_state.wait_for(is_unknown).await.is_ok() {
             while announcements.try_join_next().is_some() {}
 
-            let (lost, regained) = (wall_time(), CancellationToken::new());
+            let (lost, regained) = (WallTime::now(), CancellationToken::new());
             let mut followed = BTreeSet::new();
             let follow_webhooks = async {
                 // A manager that has just started may still be loading its state.
@@ -155,7 +155,7 @@ impl Announcer {
         let ended = vec![told.problem(problem.key.clone())];
 
         let start = Message {
-            created: wall_time(),
+            created: WallTime::now(),
             started: vec![problem],
             ..Message::default()
         };
@@ -164,7 +164,7 @@ impl Announcer {
         outage.end.cancelled().await;
         let end = Message {
             number: 1,
-            created: wall_time(),
+            created: WallTime::now(),
             ended,
             ..Message::default()
         };

@@ -23,13 +23,14 @@ pub(crate) mod upgrade;
 use std::time::{Duration, Instant};
 
 use skep_proto::ids::NodeId;
+use skep_proto::time::WallTime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::raft::{Consensus, Leadership};
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::state::State;
 use crate::streams::NodeChannels;
 use notify::Notifier;
@@ -162,10 +163,10 @@ fn leader_state_of(leadership: &Leadership) -> LeaderState {
 
 /// Notices when this manager has stalled, and when its wall clock is set. No timer would follow such a step.
 async fn watch_clocks(live: LiveState) {
-    let mut last = (Instant::now(), wall_time().unix_millis());
+    let mut last = (Instant::now(), WallTime::now().unix_millis());
     loop {
         tokio::time::sleep(LiveState::RUNS).await;
-        let (now, wall) = (Instant::now(), wall_time().unix_millis());
+        let (now, wall) = (Instant::now(), WallTime::now().unix_millis());
         live.ran(now);
 
         let expected = u128::from(last.1) + now.duration_since(last.0).as_millis();

@@ -12,7 +12,7 @@ use tokio::task::JoinError;
 use super::{LeaderState, LiveState};
 use crate::notify::calls::Deliveries;
 use crate::problems::{Facts, Tracker};
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::state::{Problem, State};
 
 /// How late the metric and the webhooks learn of a change. A user's request gets a new list.
@@ -64,7 +64,7 @@ impl ProblemMonitor {
     pub(crate) async fn follow(self, mut leader_state: watch::Receiver<LeaderState>) {
         loop {
             let is_unknown = *leader_state.borrow_and_update() == LeaderState::Unknown;
-            *self.leaderless_since.lock() = is_unknown.then(wall_time);
+            *self.leaderless_since.lock() = is_unknown.then(WallTime::now);
             if leader_state.changed().await.is_err() {
                 return;
             }
@@ -108,7 +108,7 @@ impl ProblemMonitor {
 
         Facts {
             now,
-            wall: wall_time(),
+            wall: WallTime::now(),
             lacks_quorum: false,
             voters: voters.count,
             reachable: voters.reachable,

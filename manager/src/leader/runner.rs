@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
-use skep_proto::time::ClusterTime;
+use skep_proto::time::{ClusterTime, WallTime};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, Id, JoinError, JoinSet};
 use tonic::{Code, Status};
@@ -23,7 +23,7 @@ use crate::metrics::{metrics, seconds_since};
 use crate::notify::calls::WebhookCalls;
 use crate::plan::{Ids, Plan};
 use crate::raft::ProposeError;
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::routes::calls::RouteCalls;
 use crate::scaling::calls::ScalingCalls;
 use crate::state::{Change, Entry, Outcome, State};
@@ -142,7 +142,7 @@ impl Runner {
     fn observe(&self, state: &State, instant: Instant, now: ClusterTime) -> Observations {
         let mut observed = self
             .decider
-            .observe(self.live.seen(instant, 0), now, wall_time());
+            .observe(self.live.seen(instant, 0), now, WallTime::now());
         observed.shutting_down = self.live.shutting_down();
         observed.unresponsive = self.live.unresponsive(instant);
         observed.reached = self.live.reached_nodes(instant);
@@ -356,7 +356,7 @@ fn log_late_nodes(state: &State, plan: &Plan) {
 async fn commit_plan(store: &RaftStore, plan: Plan) -> bool {
     metrics().changes.observe(plan.changes.len() as f64);
     let changes = plan.changes.clone();
-    let entry = plan.into_entry(store.now(), wall_time());
+    let entry = plan.into_entry(store.now(), WallTime::now());
     match store.propose(entry).await {
         Ok(outcome) => {
             for dropped in outcome.dropped {

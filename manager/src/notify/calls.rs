@@ -19,7 +19,7 @@ use super::payload::{self, Detail, Event, Payload};
 use super::response;
 use crate::decision::Output;
 use crate::problems::Failure;
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::state::State;
 use crate::state::webhooks::{Message, Webhook, WebhookFormat};
 
@@ -75,7 +75,7 @@ impl Deliveries {
         cluster: &str,
     ) -> Result<(), DeliveryError> {
         let render = |detail| {
-            payload::render(webhook.format, event, cluster, wall_time(), detail)
+            payload::render(webhook.format, event, cluster, WallTime::now(), detail)
                 .map_err(|error| DeliveryError::of(&error))
         };
         let Event::Problems(message) = event else {
@@ -131,7 +131,7 @@ impl Deliveries {
     fn note_refusal(&self, name: &str, action: &str, error: &DeliveryError) {
         let text = format!(
             "a message was {action} at {}: {error}",
-            payload::timestamp(wall_time())
+            payload::timestamp(WallTime::now())
         );
         tracing::warn!(webhook = name, "{text}");
         self.with(name, |attempts| attempts.refusal = text);
@@ -164,7 +164,7 @@ impl Deliveries {
 
 impl Attempts {
     fn record(&mut self, result: &Result<(), DeliveryError>, pause: Option<Duration>) {
-        let now = wall_time();
+        let now = WallTime::now();
         let since = self.failure.take().map_or(now, |failure| failure.since);
         self.paused_until = self
             .paused_until

@@ -33,10 +33,6 @@ const DUMP_STAGES: [(DumpStage, stored::DumpStage); 7] = [
     (DumpStage::Loaded, stored::DumpStage::Loaded),
 ];
 
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 pub(crate) fn write_phase(phase: Phase) -> i32 {
     let found = PHASES.iter().find(|(known, _)| *known == phase);
     found.map_or(0, |(_, number)| (*number).into())
@@ -83,7 +79,7 @@ pub(crate) fn write_saved(saved: &Saved) -> wire::SavedBackup {
         node: saved.node.clone(),
         bytes: saved.bytes,
         added_bytes: saved.added_bytes,
-        pause_ms: millis(saved.pause),
+        pause_ms: wire::millis(saved.pause),
     }
 }
 
@@ -272,11 +268,11 @@ fn write_restore(restore: &Restore) -> stored::BackupRestore {
         sources: restore.sources.clone(),
         drill: restore.is_drill,
         command: restore.command.clone(),
-        start_timeout_ms: millis(restore.start_timeout),
+        start_timeout_ms: wire::millis(restore.start_timeout),
         phase: write_phase(restore.phase),
         since_ms: restore.since.millis(),
-        fetch_ms: millis(restore.fetch_time),
-        start_ms: millis(restore.start_time),
+        fetch_ms: wire::millis(restore.fetch_time),
+        start_ms: wire::millis(restore.start_time),
         error: restore.error.clone(),
         renamed: restore.renamed.clone(),
         obstacle: restore.obstacle.clone(),

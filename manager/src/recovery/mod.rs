@@ -14,10 +14,10 @@ use std::path::{Path, PathBuf};
 
 use skep_proto::cluster::JoinSecrets;
 use skep_proto::ids::{NodeId, RaftId};
+use skep_proto::time::WallTime;
 use skep_proto::unlock::Autolock;
 
 use crate::raft::{self, Consensus, OpenError, Published, Vault, VaultError};
-use crate::raft_store::wall_time;
 use crate::state::{Change, Entry, State};
 
 pub use backup::{Backup, BackupError, BackupSummary};
@@ -157,7 +157,7 @@ async fn seed(
         manager: rand::random(),
     };
     let mut entry = survivor
-        .entry(&state, wall_time(), secrets)
+        .entry(&state, WallTime::now(), secrets)
         .ok_or(RecoveryError::NoCluster)?;
     entry.changes.extend(changes);
     // Revisions that the cluster reached after this state are never used again, so a cursor at one is recognised.

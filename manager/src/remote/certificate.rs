@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use rustls::ServerConfig;
 use skep_proto::ids::TokenId;
+use skep_proto::time::WallTime;
 use skep_proto::token::{TokenRole, secret_digest};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -17,7 +18,7 @@ use tonic::Status;
 use super::authenticate::check_validity;
 use super::revocation::{refused, until_invalid};
 use crate::actor;
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 
 /// How often an open connection needs a quorum: a manager that is cut off would not learn of a revocation.
 const QUORUM_INTERVAL: Duration = Duration::from_secs(30);
@@ -76,7 +77,7 @@ impl CertificateAuth {
                  skep token create --docker-certs DIR NAME",
             ));
         };
-        check_validity(&state, stored, wall_time()).map_err(|error| refused(&error))?;
+        check_validity(&state, stored, WallTime::now()).map_err(|error| refused(&error))?;
         let token = &stored.token;
         let is_for_stacks = state.grant(token.id).is_some();
         let is_admin = match token.spec.role {
@@ -112,7 +113,7 @@ impl CertificateAuth {
             let is_valid = self.store.peek(|state| {
                 state
                     .token(client.token)
-                    .is_some_and(|stored| !stored.token.expired(wall_time()))
+                    .is_some_and(|stored| !stored.token.expired(WallTime::now()))
             });
             if is_valid {
                 Poll::Pending

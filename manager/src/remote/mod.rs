@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use skep_proto::channel::{AccessToken, Connection};
+use skep_proto::time::WallTime;
 use skep_proto::token::{StoredToken, TokenRole};
 use tonic::Status;
 use tonic::body::Body;
@@ -35,7 +36,7 @@ use tonic::server::NamedService;
 
 pub use crate::access::BuildAccess;
 use crate::actor;
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::rpc::forward::{FORWARDED, FORWARDED_FOR, FORWARDED_NODE};
 use authenticate::{AuthError, verify_token};
 pub use certificate::{CertificateAuth, CertifiedClient};
@@ -144,7 +145,7 @@ async fn authorize(
 ) -> Result<(Request<Body>, Arc<StoredToken>), Status> {
     let shown = take_token(request.headers_mut()).map_err(|unknown| refused(&unknown))?;
     // A token that is known locally does not compete with unknown ones for a permit.
-    let place = match verify_token(&store.stale(), &shown, wall_time()) {
+    let place = match verify_token(&store.stale(), &shown, WallTime::now()) {
         Ok(_) => None,
         Err(_) => Some(lookups.place()?),
     };
@@ -154,7 +155,8 @@ async fn authorize(
         Err(_) if request.uri().path() == crate::rpc::forward::LOCAL_STATUS => store.stale(),
         Err(error) => return Err(Status::unavailable(error.to_string())),
     };
-    let stored = verify_token(&state, &shown, wall_time()).map_err(|unknown| refused(&unknown))?;
+    let stored =
+        verify_token(&state, &shown, WallTime::now()).map_err(|unknown| refused(&unknown))?;
     drop(place);
     let spec = &stored.token.spec;
     let call = request.uri().path();

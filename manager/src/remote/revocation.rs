@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use http_body_util::{BodyStream, StreamBody};
 use skep_proto::ids::TokenId;
+use skep_proto::time::WallTime;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::{HeaderMap, Response};
 
 use super::authenticate::{AuthError, expired};
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 
 /// Interval at which the wall clock is read again, because it may be adjusted.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(60);
@@ -72,7 +73,7 @@ pub async fn until_invalid(store: RaftStore, id: TokenId) -> Status {
         let Some(stored) = stored else {
             return refused(&AuthError::Revoked(id.to_string()));
         };
-        let now = wall_time();
+        let now = WallTime::now();
         if stored.token.expired(now) {
             return refused(&expired(&stored, now));
         }

@@ -200,7 +200,7 @@ mod tests {
             let issued = check(
                 "a.test",
                 Content::new(parts.concat().into()),
-                crate::wall_time(),
+                WallTime::now(),
             )?;
             // As a proxy reads it.
             Ok::<_, String>(
@@ -232,7 +232,7 @@ mod tests {
 
     #[test]
     fn a_certificate_needs_its_host_its_key_and_its_time() {
-        let (root, now) = (new_root().unwrap(), crate::wall_time());
+        let (root, now) = (new_root().unwrap(), WallTime::now());
         let signed = sign(&root, "*.a.test").unwrap();
         let ((chain, key), (public, other_key)) =
             (split_root(&signed).unwrap(), split_root(&root).unwrap());

@@ -2,10 +2,11 @@
 
 use std::error::Error;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use skep_proto::node::NodeState;
 use skep_proto::task::{Task, TaskState};
+use skep_proto::time::unix_nanos;
 use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::{Code, Status};
@@ -221,7 +222,7 @@ async fn read_once(
         if response.caught_up {
             // With a tail limit, nothing may have been read; resume from now, since older records were not requested.
             if place.at_ns == 0 && range.tail.is_some() {
-                place.at_ns = now_ns();
+                place.at_ns = unix_nanos(SystemTime::now());
             }
             // Report it only once: after a reconnect the merge is already over.
             let first = !std::mem::replace(&mut place.caught_up, true);
@@ -230,11 +231,6 @@ async fn read_once(
             }
         }
     }
-}
-
-fn now_ns() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// Waits until the managers mark the task's node as down.

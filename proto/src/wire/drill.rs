@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::field::{enumeration, id, message, optional};
+use super::field::{enumeration, id, message, millis, optional};
 use super::{WireError, WireId};
 use crate::drill::{
     Drill, DrillAck, DrillEnd, Fault, FaultTarget, Fill, PartitionPorts, UndoReport,
@@ -10,10 +10,6 @@ use crate::drill::{
 use crate::ids::ServiceId;
 use crate::time::{ClusterTime, WallTime};
 use crate::wire;
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
 
 impl From<&Drill> for wire::Drill {
     fn from(drill: &Drill) -> Self {

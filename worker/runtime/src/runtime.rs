@@ -46,13 +46,14 @@ pub use paths::Anchor;
 pub use paths::Mounted;
 use paths::{ContainerPaths, ProcessDefaults, RECORD_VERSION, Record};
 use rustix::process::Pid;
+use skep_proto::time::WallTime;
 use skep_shim::plan::LaunchPlan;
 use skep_shim::protocol::{Exit, Reply, Request, Stage};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// Timeout for creating a container; a mount from a dead server hangs forever.
@@ -298,7 +299,7 @@ impl Inner {
             stop_signal: bundle.stop_signal,
             memory_limit: limits.memory_bytes,
             group: group.clone(),
-            created_ms: now_ms(),
+            created_ms: WallTime::now().unix_millis(),
             program,
             logless: bundle.log.is_none(),
             log_path: bundle.log_path.clone(),
@@ -459,13 +460,6 @@ fn check_id(id: &str) -> Result<(), RuntimeError> {
         return Ok(());
     }
     Err(RuntimeError::Id(id.to_owned()))
-}
-
-fn now_ms() -> u64 {
-    let now = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// The directories that a runtime uses, for benchmarks and cleanup.

@@ -16,6 +16,7 @@ use skep_netd::{Kernel, Partition};
 use skep_proto::drill::{Fault, FaultTarget, MAX_DURATION, PartitionPorts, UndoReport};
 use skep_proto::ids::{DrillId, TaskId};
 use skep_proto::time::WallTime;
+use skep_proto::wire::millis;
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -26,7 +27,6 @@ pub use self::pause::{THAW_SUBCOMMAND, thaw_main};
 use crate::agent::Agent;
 use crate::agent::db::{Db, DbError, DrillRecord, UndoneRecord};
 use crate::agent::task::TaskRuntime;
-use crate::node::clock::wall_now;
 use skep_proto::error::with_causes;
 
 /// Re-executes the daemon without a graceful shutdown. Returns only on failure.
@@ -92,10 +92,6 @@ struct Running {
     present: Option<(CancellationToken, JoinHandle<()>)>,
 }
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 fn since(accepted_ms: u64, now: WallTime) -> Duration {
     Duration::from_millis(now.unix_millis().saturating_sub(accepted_ms))
 }
@@ -110,7 +106,7 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         pause::recover(&means.data_root);
         let mut kept = db.drill()?;
         if let Some(record) = kept.as_mut().filter(|record| record.undone.is_none()) {
-            let after = millis(since(record.accepted_ms, wall_now()));
+            let after = millis(since(record.accepted_ms, WallTime::now()));
             let error = match record.restarts {
                 true => String::new(),
                 false => {
@@ -177,7 +173,7 @@ impl<E: TaskRuntime, K: Kernel> Drills<E, K> {
         running.last = Some(fault.id);
         let record = DrillRecord {
             id: fault.id.bits(),
-            accepted_ms: wall_now().unix_millis(),
+            accepted_ms: WallTime::now().unix_millis(),
             fuse_ms: millis(fault.fuse),
             restarts: fault.what == FaultTarget::Daemon,
             undone: None,

@@ -11,12 +11,12 @@ use skep_proto::error::with_causes;
 use skep_proto::ids::{NodeId, TaskId};
 use skep_proto::network::{NetworkHealth, OVERLAY_MTU};
 use skep_proto::spec::Protocol;
+use skep_proto::time::WallTime;
 use skep_proto::view::View;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::agent::task::{DriverDeps, TaskRuntime};
-use crate::node::clock::wall_now;
 
 /// Retry delays after a view could not be fully programmed.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(10));
@@ -188,7 +188,7 @@ pub(super) async fn repair<E: TaskRuntime, K: Kernel>(tools: Arc<DriverDeps<E, K
         failures = failed;
         unreported.extend(repairs.repaired);
         if !unreported.is_empty() && Instant::now() >= next_report {
-            (health.repaired, health.repaired_at) = (summary(&unreported), wall_now());
+            (health.repaired, health.repaired_at) = (summary(&unreported), WallTime::now());
             unreported.clear();
             next_report = Instant::now() + REPORT_INTERVAL;
         }

@@ -26,7 +26,7 @@ use crate::cluster::report::Outbox;
 use crate::containers::health::log::HealthLog;
 use crate::containers::health::{Health, PriorHealth};
 use crate::containers::{ExecError, Exit};
-use crate::node::clock::{Clock, Moment, wall_now};
+use crate::node::clock::{Clock, Moment};
 use skep_proto::error::with_causes;
 
 mod admission;
@@ -226,7 +226,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
 
     fn reached(&mut self, stage: Stage) {
         self.local.stage = stage;
-        self.local.since = wall_now();
+        self.local.since = WallTime::now();
     }
 
     /// Pulls the image. This may take long, so it is cancelled when the task must stop.
@@ -426,7 +426,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             .filter(|order| running && order.task.desired == TaskState::Running);
         let targets = order.as_ref().map_or(&[][..], |order| &order.targets);
         let age = Duration::from_millis(
-            wall_now()
+            WallTime::now()
                 .unix_millis()
                 .saturating_sub(self.local.since.unix_millis()),
         );
@@ -471,7 +471,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
     }
 
     async fn end(&mut self, cause: Cause, error: String) {
-        self.end_at(cause, error, wall_now()).await;
+        self.end_at(cause, error, WallTime::now()).await;
     }
 
     /// Marks the task as ended. Its addresses may be reassigned soon, so it is detached from its networks at once;

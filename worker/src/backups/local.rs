@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::activity::Activity;
 use super::capture::{Capture, Staging};
 use super::staging::{Links, used_bytes};
-use super::{BackupError, Backups, Repository, blocking, images, millis, snapshot};
+use super::{BackupError, Backups, Repository, blocking, images, snapshot};
 use crate::volumes::transfer::write_archive;
 
 /// The size of a chunk of an archive, in bytes.
@@ -109,7 +109,7 @@ impl LocalBackups for Backups {
             skep_fs::cleanup::start(vec![directory], skep_fs::tree::remove);
 
             let last = pause.map(|pause| wire::CaptureVolumeResponse {
-                pause_ms: Some(millis(pause)),
+                pause_ms: Some(wire::millis(pause)),
                 ..Default::default()
             });
             // This fails if the client has disconnected.

@@ -18,7 +18,7 @@ mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
 use skep_proto::ids::TaskId;
@@ -405,7 +405,7 @@ impl<S: Source + 'static> ContainerManager<S> {
             Err(error) => {
                 return Exit {
                     code: None,
-                    at: wall(SystemTime::now()),
+                    at: WallTime::now(),
                     error: error.to_string(),
                 };
             }
@@ -551,14 +551,9 @@ async fn off_runtime<T: Send + 'static>(
 fn exit(ended: &Ended) -> Exit {
     Exit {
         code: Some(ended.code),
-        at: wall(ended.at),
+        at: ended.at.into(),
         error: ended.reason.clone().unwrap_or_default(),
     }
-}
-
-fn wall(time: SystemTime) -> WallTime {
-    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
 #[cfg(test)]

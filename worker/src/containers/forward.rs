@@ -19,14 +19,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use skep_proto::ids::TaskId;
 use skep_proto::log::{Address, Collector, LogConfig, LogSubject};
 use skep_proto::spec::LogDriver;
-use skep_runtime::logs::{Next, Position, Range, Reader, Record};
+use skep_proto::time::unix_nanos;
+use skep_runtime::logs::{Next, Position, Range, Reader};
 use tokio::sync::oneshot;
 
 use connection::Connection;
@@ -240,11 +241,6 @@ impl Cursor {
     }
 }
 
-fn nanos(record: &Record) -> u64 {
-    let since = record.at.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
-}
-
 /// Returns the pause after each of `count` UDP datagrams. UDP has no flow control, and a collector drops what does not fit
 /// its buffer. So lines are spread evenly, at twice the rate at which they were written, which also clears a backlog.
 fn interval(written_in: Duration, count: usize) -> Duration {
@@ -290,10 +286,10 @@ impl Forwarder {
                 continue;
             };
             records.retain(|record| {
-                delivered = delivered.filter(|time| nanos(record) <= *time);
+                delivered = delivered.filter(|time| unix_nanos(record.at) <= *time);
                 delivered.is_none()
             });
-            let Some(time) = records.last().map(nanos) else {
+            let Some(time) = records.last().map(|record| unix_nanos(record.at)) else {
                 continue;
             };
             let (batch, position) = (self.encoder.batch(&records), reader.position()?);

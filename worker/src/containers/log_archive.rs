@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use skep_fs::atomic::replace_unsynced;
 use skep_proto::spec::STACK_LABEL;
+use skep_proto::time::WallTime;
 use skep_proto::wire::{LogGap, LogGapCause, LogGaps, TaskLog};
 use skep_runtime::runtime::Container;
 
@@ -59,10 +60,6 @@ struct Kept {
     bytes: u64,
 }
 
-fn millis(time: SystemTime) -> u64 {
-    skep_proto::wire::millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
-}
-
 /// Describes the log of a task's container.
 pub(crate) fn describe(container: &Container) -> TaskLog {
     let label = |name: &str| container.labels().get(name).cloned().unwrap_or_default();
@@ -78,11 +75,10 @@ pub(crate) fn describe(container: &Container) -> TaskLog {
             .to_owned(),
         stack: label(STACK_LABEL),
         created_ms: container.created_ms(),
-        ended_ms: millis(
-            ended
-                .as_ref()
-                .map_or_else(SystemTime::now, |ended| ended.at),
-        ),
+        ended_ms: ended
+            .as_ref()
+            .map_or_else(WallTime::now, |ended| ended.at.into())
+            .unix_millis(),
         exit_code: ended.map_or(0, |ended| ended.code),
         ..Default::default()
     }
@@ -123,9 +119,9 @@ pub(crate) fn rotation_gap(
     use skep_runtime::logs::{Next, Range, Reader};
 
     let files = files_in(log.parent()?);
-    let opened_ms = millis(
-        started.unwrap_or(UNIX_EPOCH + Duration::from_millis(about.created_ms) + OPEN_DELAY),
-    );
+    let opened =
+        started.unwrap_or(UNIX_EPOCH + Duration::from_millis(about.created_ms) + OPEN_DELAY);
+    let opened_ms = WallTime::from(opened).unix_millis();
     let born = statx(CWD, &files.last()?.0, AtFlags::empty(), StatxFlags::BTIME)
         .ok()?
         .stx_btime;
@@ -145,7 +141,7 @@ pub(crate) fn rotation_gap(
         return None;
     };
     let mut of = about.clone();
-    of.ended_ms = millis(records.first()?.at);
+    of.ended_ms = WallTime::from(records.first()?.at).unix_millis();
     Some(LogGap {
         of: Some(of),
         cause: LogGapCause::Rotation.into(),
@@ -171,7 +167,7 @@ fn read_description(directory: &Path) -> Option<TaskLog> {
     Some(TaskLog {
         task: task.to_owned(),
         name: "unknown".to_owned(),
-        ended_ms: millis(kept_at),
+        ended_ms: WallTime::from(kept_at).unix_millis(),
         ..Default::default()
     })
 }
@@ -264,7 +260,7 @@ impl LogArchive {
                 && fs::remove_file(oldest).is_ok()
             {
                 let mut part = kept.about.clone();
-                part.ended_ms = millis(written);
+                part.ended_ms = WallTime::from(written).unix_millis();
                 index.note_gap(part, cause);
                 kept.bytes = weight(&directory);
                 index.logs.insert(position, kept);

@@ -1,9 +1,8 @@
 //! This node's monotonic clock and wall clock.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
-use skep_proto::time::WallTime;
 
 /// The time on the clock that the supervisors use.
 pub(crate) fn since_boot() -> Duration {
@@ -38,11 +37,4 @@ impl Clock {
     pub(crate) fn until(self, moment: Moment) -> Duration {
         moment.0.saturating_sub(self.0.elapsed())
     }
-}
-
-pub(crate) fn wall_now() -> WallTime {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    WallTime::from_unix_millis(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }

@@ -10,6 +10,7 @@ use skep_proto::endpoint::{ContainerEndpoint, EndpointConfig};
 use skep_proto::ids::{NetworkId, NodeId, TaskId};
 use skep_proto::network::{Network, NetworkSpec};
 use skep_proto::standalone::{BRIDGE, NetworkMode};
+use skep_proto::time::WallTime;
 use skep_proto::validate::{self, Invalid};
 use skep_proto::wire;
 
@@ -17,7 +18,6 @@ use super::bridge_table::{BridgeTable, Member, attachment};
 use super::record::{FORMAT, Records};
 use super::{Config, DIRECTORY, Error, Standalone, StandaloneRunner, off_runtime};
 use crate::containers::record::Record;
-use crate::node::clock::wall_now;
 
 const MAX_NAME: usize = 255;
 
@@ -163,7 +163,7 @@ impl StandaloneRunner {
             .into());
         }
         let id = NetworkId::new(rand::random());
-        let network = self.change_bridges(|table| table.add(id, spec, wall_now()))?;
+        let network = self.change_bridges(|table| table.add(id, spec, WallTime::now()))?;
         let bytes = [vec![FORMAT], wire::Network::from(&network).encode_to_vec()].concat();
         let records = self.shared.config.bridge_records();
         let saved = off_runtime(move || {

@@ -13,13 +13,13 @@ use skep_proto::ids::TaskId;
 use skep_proto::image::BUILT_IN;
 use skep_proto::spec::{Mount, MountSource, PortSpec, Protocol, PublishMode, PullPolicy};
 use skep_proto::standalone::{StandaloneSpec, has_host_cgroupns};
+use skep_proto::time::WallTime;
 use skep_proto::validate::{self, Invalid};
 
 use super::{Entry, Error, Phase, Standalone, StandaloneRunner, off_runtime, warn};
 use crate::containers::container::{default_arguments, default_environment};
 use crate::containers::record::{History, Record};
 use crate::containers::{ContainerRequest, ExecError};
-use crate::node::clock::wall_now;
 
 /// Between attempts at a removal that no user waits for.
 const BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(300));
@@ -294,7 +294,7 @@ impl StandaloneRunner {
             mounts: self.exec.prepare_storage(&request, image.digest).await?,
             ports: Vec::new(),
             history: History {
-                created_ms: wall_now().unix_millis(),
+                created_ms: WallTime::now().unix_millis(),
                 command,
                 inherited_volumes,
                 env: default_environment(&image.config, &request),

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use skep_proto::endpoint::BRIDGE_ID;
 use skep_proto::ids::{NetworkId, TaskId};
 use skep_proto::standalone::BRIDGE;
+use skep_proto::time::unix_nanos;
 use skep_proto::wire::ContainerEvent;
 use tokio::sync::watch;
 
@@ -31,11 +32,6 @@ impl EventLog {
         }
         self.events.push_back(event);
     }
-}
-
-pub(crate) fn now_ns() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// A reader of the events.
@@ -233,7 +229,7 @@ fn record_event(
             id,
             action: action.to_owned(),
             attributes,
-            at_ns: now_ns(),
+            at_ns: unix_nanos(SystemTime::now()),
         })
     });
 }

@@ -1,13 +1,14 @@
 //! Runs the health checks of a standalone container. As in Docker, the result is only shown.
 
 use skep_proto::ids::TaskId;
+use skep_proto::time::WallTime;
 
 use super::{Entry, StandaloneRunner, create};
 use crate::containers::health::log::Condition;
 use crate::containers::health::run::{MAX_OUTPUT, outcome, plan, test};
 use crate::containers::health::{Health, PriorHealth};
 use crate::containers::record::Record;
-use crate::node::clock::{Clock, wall_now};
+use crate::node::clock::Clock;
 
 impl StandaloneRunner {
     /// Forgets the checks of earlier runs. A client that has started a container with a check must see a status at once.
@@ -32,7 +33,7 @@ impl StandaloneRunner {
         let mut shown = Condition::Starting;
         loop {
             tokio::time::sleep(clock.until(health.next())).await;
-            let began = wall_now();
+            let began = WallTime::now();
             let ran = self.exec.run(id, &plan, timeout, MAX_OUTPUT).await;
             if self.exec.is_paused(id).await {
                 health.pass_over(clock.now());

@@ -7,13 +7,13 @@ use futures_util::future::{BoxFuture, join_all};
 use skep_proto::ids::TaskId;
 use skep_proto::spec::MountSource;
 use skep_proto::standalone::Restart;
+use skep_proto::time::WallTime;
 use skep_runtime::runtime::State;
 
 use super::record::Loaded;
 use super::run::LOST;
 use super::{Config, Entry, Error, Owner, Phase, Shared, StandaloneRunner, off_runtime, warn};
 use crate::containers::record::Record;
-use crate::node::clock::wall_now;
 
 /// Whether a container that does not run is started when the daemon starts.
 fn starts_with_daemon(record: &Record) -> bool {
@@ -159,7 +159,7 @@ impl StandaloneRunner {
         entry.change(|it| {
             let history = &mut it.record_mut().history;
             if std::mem::take(&mut history.running) {
-                (history.exit_code, history.ended_ms) = (LOST, wall_now().unix_millis());
+                (history.exit_code, history.ended_ms) = (LOST, WallTime::now().unix_millis());
                 "the machine restarted".clone_into(&mut history.error);
             }
             if starts_with_daemon(&it.record) {

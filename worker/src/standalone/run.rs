@@ -1,8 +1,9 @@
 //! Starts a run, waits for its exit, and then removes or restarts the container.
 
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
+use skep_proto::time::WallTime;
 use skep_runtime::runtime::{Container, Ended, TerminalSize};
 
 use super::overlays::LEADER_TIMEOUT;
@@ -12,7 +13,6 @@ use crate::containers::container::RunOptions;
 use crate::containers::error::NOT_STARTED;
 use crate::containers::record::Record;
 use crate::containers::table::has_oom_kills;
-use crate::node::clock::wall_now;
 use crate::volumes::Volumes;
 
 /// Docker's delay before a restart. It doubles with each run that ends quickly.
@@ -49,9 +49,8 @@ impl Status {
     }
 
     fn note_exit(&mut self, ended: Ended, had_oom_kills: bool) {
-        let at = ended.at.duration_since(UNIX_EPOCH).unwrap_or_default();
         let history = &mut self.record_mut().history;
-        history.ended_ms = u64::try_from(at.as_millis()).unwrap_or(u64::MAX);
+        history.ended_ms = WallTime::from(ended.at).unix_millis();
         history.out_of_memory = had_oom_kills;
         if history.ended_ms.saturating_sub(history.started_ms) >= LONG_RUN_MS {
             self.short_runs = 0;
@@ -157,7 +156,7 @@ impl StandaloneRunner {
         }
         record.ports = namespace.ports;
         let history = &mut record.history;
-        (history.running, history.started_ms) = (true, wall_now().unix_millis());
+        (history.running, history.started_ms) = (true, WallTime::now().unix_millis());
         history.env = run.env().to_vec();
         self.shared.save(id, record.clone()).await?;
         let clients = std::mem::take(&mut *entry.clients.lock());

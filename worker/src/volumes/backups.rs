@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use skep_proto::ids::TaskId;
+use skep_proto::time::WallTime;
 
 use super::error::IoContext;
 use super::moving::Stage;
@@ -116,7 +117,7 @@ impl Volumes {
         staged: &Path,
     ) -> Result<(), VolumeError> {
         let labels = self.place(name).read().map(|record| record.labels);
-        let now = crate::node::clock::wall_now().unix_millis();
+        let now = WallTime::now().unix_millis();
         let dir = VolumeDir {
             name: name.to_owned(),
             root: staged.to_owned(),

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use skep_fs::cleanup;
+use skep_proto::time::WallTime;
 
 use super::error::IoContext;
 use super::record::{
@@ -35,7 +36,7 @@ impl Volumes {
         labels: BTreeMap<String, String>,
         task: Option<String>,
     ) -> Result<Record, VolumeError> {
-        let now = crate::node::clock::wall_now().unix_millis();
+        let now = WallTime::now().unix_millis();
         let record = Record::new(options, labels, now, task);
         self.appear(dir, |fresh| fresh.make(&record))
             .map(|()| record)

@@ -271,7 +271,7 @@ impl Volumes {
                 self.make(&place, options.clone(), labels, None)?;
             }
             Err(VolumeError::Damaged { .. }) => {
-                let now = crate::node::clock::wall_now().unix_millis();
+                let now = WallTime::now().unix_millis();
                 place.write(&Record::new(options.clone(), labels, now, None))?;
             }
             Err(error) => return Err(error),

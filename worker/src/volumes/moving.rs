@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 
 use super::error::IoContext;
@@ -262,7 +263,7 @@ impl Volumes {
                 return Err(dir.moving("on the target already"));
             }
             self.check_capacity(&dir.name)?;
-            let now = crate::node::clock::wall_now().unix_millis();
+            let now = WallTime::now().unix_millis();
             let record = Record::new(BTreeMap::new(), BTreeMap::new(), now, None);
             self.appear(dir, |fresh| {
                 fresh.make(&record)?;

@@ -12,6 +12,7 @@ use std::fmt::Display;
 
 use skep_proto::ids::TaskId;
 use skep_proto::spec::{Mount, MountSource, VolumeUse};
+use skep_proto::time::WallTime;
 use skep_proto::volume_plugin::{self, LOCAL, NODE_LABEL_PREFIX, Scope};
 
 use super::record::{ANONYMOUS, PluginRecord, Record, VolumeDir};
@@ -36,10 +37,7 @@ impl Record {
 }
 
 fn new_record(plugin: String, scope: Scope, wanted: &VolumeUse, task: Option<TaskId>) -> Record {
-    let (now, mut labels) = (
-        crate::node::clock::wall_now().unix_millis(),
-        wanted.labels.clone(),
-    );
+    let (now, mut labels) = (WallTime::now().unix_millis(), wanted.labels.clone());
     labels.extend(task.map(|_| (ANONYMOUS.to_owned(), String::new())));
     let record = Record::new(
         wanted.options.clone(),

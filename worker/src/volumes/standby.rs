@@ -24,6 +24,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use skep_fs::{cleanup, tree};
 use skep_proto::ids::NodeId;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 use tokio_util::sync::CancellationToken;
 
@@ -242,7 +243,7 @@ impl Volumes {
                 // A crash may have left a part of it, and a move takes its content.
                 if !(volume.content().exists() && volume.root.join(record::RECORD).exists()) {
                     tree::remove(&volume.root).doing("remove", &volume.root)?;
-                    let now = crate::node::clock::wall_now().unix_millis();
+                    let now = WallTime::now().unix_millis();
                     volume.make(&Record::new(BTreeMap::new(), BTreeMap::new(), now, None))?;
                 }
             }

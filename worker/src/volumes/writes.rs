@@ -226,6 +226,8 @@ impl Volumes {
 mod tests {
     use std::time::Duration;
 
+    use skep_proto::time::WallTime;
+
     use super::*;
 
     #[test]
@@ -246,7 +248,7 @@ mod tests {
             fs::create_dir_all(data.join(format!("modules/{number}"))).unwrap();
         }
         let volumes = Volumes::open(&directory.path().join("volumes")).unwrap();
-        let since = crate::node::clock::wall_now().unix_millis();
+        let since = WallTime::now().unix_millis();
         let is_unwritten = || volumes.is_unwritten(data.to_str().unwrap(), since, &Arc::default());
         assert!(is_unwritten());
 
@@ -270,7 +272,7 @@ mod tests {
             fs::write(data.join("conf/app"), "0").unwrap();
             let volumes = Volumes::open(&directory.path().join("volumes")).unwrap();
 
-            let since = crate::node::clock::wall_now().unix_millis();
+            let since = WallTime::now().unix_millis();
             let wake = Arc::default();
             let is_unwritten = || volumes.is_unwritten(data.to_str().unwrap(), since, &wake);
             assert!(is_unwritten());

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use skep_image::Store;
+use skep_proto::time::WallTime;
 
 use crate::containers::log_archive::MAX_BYTES;
 use crate::containers::table::Containers;
-use crate::node::clock::wall_now;
 
 const INTERVAL: Duration = Duration::from_secs(6);
 /// Above `image-gc-threshold`. Some disks are always that full, and their services crash too.
@@ -31,7 +31,7 @@ pub(super) async fn run(table: Containers, store: Store, data_root: PathBuf) {
         if let Some(archive) = table.archive() {
             archive.trim(
                 budget(store.is_above_threshold(), free),
-                wall_now().unix_millis(),
+                WallTime::now().unix_millis(),
             );
             archive.sync();
         }

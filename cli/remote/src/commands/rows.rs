@@ -12,7 +12,6 @@ use skep_proto::node::Node;
 use skep_proto::service::{PortBinding, Service};
 use skep_proto::spec::{Mode, Protocol, PublishMode, TaskSpec};
 use skep_proto::task::Task;
-use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 /// Formats a time as Docker's lists do, in the local time zone: `2026-01-31 12:00:00 +0000 UTC`.
@@ -386,12 +385,6 @@ impl NetworkRow {
             labels: network.spec.labels,
         })
     }
-}
-
-/// Returns the time of this machine's clock.
-pub(crate) fn wall_time() -> WallTime {
-    let millis = jiff::Timestamp::now().as_millisecond();
-    WallTime::from_unix_millis(u64::try_from(millis).unwrap_or_default())
 }
 
 /// Capitalizes a word for a list.

@@ -262,7 +262,7 @@ impl TokenRow {
             created: time(token.created),
             by: token.by.clone(),
             expires: token.expires.map(time),
-            expired: token.expired(super::rows::wall_time()),
+            expired: token.expired(WallTime::now()),
             suspended: all.suspended.contains(&token.id.to_bytes()),
         }
     }

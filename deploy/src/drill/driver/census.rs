@@ -8,9 +8,9 @@ use skep_client::{Client, rpc};
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::drill::DrillKind;
 use skep_proto::task::Task;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
-use crate::clock::wall_time;
 use crate::drill::census::{Census, CopyUse, PlannedFault};
 use crate::query;
 
@@ -25,7 +25,7 @@ pub async fn before(client: &Client, plan: &wire::DrillPlan) -> anyhow::Result<C
     add_copies(client, &mut census).await?;
     let touched = plan.services.iter().map(|it| wire::id(&it.id, "service"));
     let touched: BTreeSet<_> = touched.collect::<Result<_, _>>()?;
-    Ok(census.without_unsteady(&tasks, &touched, wall_time()))
+    Ok(census.without_unsteady(&tasks, &touched, WallTime::now()))
 }
 
 /// What may fail the drill of this plan although it is not refused.

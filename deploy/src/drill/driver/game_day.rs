@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use skep_client::Client;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use super::host::DrillHost;
 use super::options::DrillOptions;
 use super::request::{drill_request, plan};
 use super::run::{Ending, OVER_BUDGET, REFUSED, exit_code, run_drill};
-use crate::clock::{rfc3339, wall_time};
+use crate::clock::rfc3339;
 use crate::drill::game::{GameDay, StepEnd, StepReport};
 use crate::rollout::result_of_error;
 
@@ -56,7 +57,7 @@ pub fn run_game_day<'a>(
     keep_going: bool,
 ) -> BoxFuture<'a, (GameDay, u8)> {
     Box::pin(async move {
-        let begun = rfc3339(wall_time());
+        let begun = rfc3339(WallTime::now());
         let (steps, code) = run_steps(client, host, &script, keep_going).await;
         (GameDay::new(script.name, begun, steps), code)
     })

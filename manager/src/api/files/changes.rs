@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use skep_proto::file::{Content, File, FileId, FileSpec, Rotation};
 use skep_proto::ids::{RequestId, ServiceId};
+use skep_proto::time::WallTime;
 use skep_proto::validate;
 use tonic::Status;
 
@@ -15,7 +16,6 @@ use super::{
 use crate::access::Access;
 use crate::api::run_mode::RunMode;
 use crate::api::{Control, routes};
-use crate::raft_store::wall_time;
 use crate::rpc::errors;
 use crate::state::{Change, State};
 
@@ -42,7 +42,7 @@ impl Control {
                 spec.name
             )));
         }
-        let now = wall_time();
+        let now = WallTime::now();
         let first = Rotation::InPlace { signal: None };
         let file = File {
             id,

@@ -6,10 +6,10 @@ use skep_proto::file::{Content, File, FileKind};
 use skep_proto::ids::ServiceId;
 use skep_proto::route::{self, Issuer, Route};
 use skep_proto::service::Service;
+use skep_proto::time::WallTime;
 use tonic::Status;
 
 use super::{Settings, pem};
-use crate::raft_store::wall_time;
 use crate::state::State;
 
 /// The routes that name `file`, each with its service.
@@ -66,7 +66,7 @@ pub(super) fn check_settings(state: &State, new: &Settings) -> Result<(), String
 
 fn check_setting(settings: &Settings, name: &str, content: &Content) -> Result<(), String> {
     if settings.default_certificate() == Some(name) {
-        pem::check(route::DEFAULT_CERTIFICATE, content.clone(), wall_time())?;
+        pem::check(route::DEFAULT_CERTIFICATE, content.clone(), WallTime::now())?;
     }
     if settings
         .external_account()
@@ -83,7 +83,7 @@ fn check_route(route: &Route, name: &str, content: &Content) -> Result<(), Strin
     }
     match &route.tls {
         Some(Issuer::Secret(chain, None)) if chain == name => {
-            pem::check(&route.host, content.clone(), wall_time())?;
+            pem::check(&route.host, content.clone(), WallTime::now())?;
         }
         // Two secrets are replaced one after the other, and do not fit each other in between.
         Some(Issuer::Secret(chain, _)) if chain == name => {

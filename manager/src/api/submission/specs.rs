@@ -9,6 +9,7 @@ use skep_proto::file::FileId;
 use skep_proto::ids::ServiceId;
 use skep_proto::service::Service;
 use skep_proto::spec::ServiceSpec;
+use skep_proto::time::WallTime;
 use skep_proto::{validate, wire};
 use tonic::Status;
 
@@ -19,7 +20,6 @@ use crate::api::images::{ImageOptions, ResolvedBy};
 use crate::api::{Control, files, rollout, services, warnings};
 use crate::plan::affinity::check_consistent;
 use crate::plan::{Author, version, volumes};
-use crate::raft_store::wall_time;
 use crate::rpc::{errors, limits};
 use crate::stacks::forward::{self, Conflict};
 use crate::stacks::migrations;
@@ -453,7 +453,7 @@ impl Draft {
 
     fn try_service(&mut self, index: u32, staged: Staged) -> Result<Arc<Service>, Refusal> {
         let author = Author {
-            at: wall_time(),
+            at: WallTime::now(),
             ..Author::default()
         };
         let new = forward::service(&self.state, &staged, author);

@@ -12,7 +12,6 @@ use super::{BackupCalls, node_restore, outdated};
 use crate::backups::{sources, switch};
 use crate::decision::BackupOutput;
 use crate::plan::volume_home::is_live;
-use crate::record::backups::millis;
 use crate::state::State;
 use crate::state::backups::{DumpStage, Part, Phase, ScriptStage};
 
@@ -135,7 +134,7 @@ impl BackupCalls {
                 task: task.to_bytes(),
                 command: command.to_owned(),
             }),
-            start_timeout_ms: millis(start_timeout),
+            start_timeout_ms: wire::millis(start_timeout),
             dump_command: dump_command.to_owned(),
             verify: restore.dump.is_some_and(DumpStage::verifies),
             after_script: false,

@@ -19,6 +19,7 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 use skep_proto::file::Content;
+use skep_proto::time::WallTime;
 use tokio::time::timeout;
 use x509_parser::extensions::ParsedExtension;
 
@@ -26,7 +27,6 @@ use super::RouteCalls;
 use super::dns::challenges::DnsChallenge;
 use super::orders::{self, OpenOrder};
 use crate::decision::OrderError;
-use crate::raft_store::wall_time;
 use crate::routes::{ProxyReport, Settings, pem};
 use crate::state::{Issued, RouteOperation};
 use crate::web::{self, retry_after};
@@ -153,7 +153,7 @@ impl<'a> Acme<'a> {
     /// Returns the order of an earlier attempt with its key, if the CA can still finish that.
     async fn resume(&self, host: &str) -> Result<Option<(Order, String)>, Error> {
         let (state, name) = (self.calls.store.stale(), self.account_name());
-        let open = orders::open(&state, wall_time()).remove(host);
+        let open = orders::open(&state, WallTime::now()).remove(host);
         let open = open.filter(|open| !orders::has_key(&state, self.requester, &open.key));
         let (Some(open), Some((_, credentials))) = (
             open.filter(|open| open.account == name),
@@ -176,7 +176,7 @@ impl<'a> Acme<'a> {
             account: self.account_name(),
             url: order.url().to_owned(),
             key: KeyPair::generate().map_err(other)?.serialize_pem(),
-            placed: wall_time(),
+            placed: WallTime::now(),
         };
         let put = orders::put(&self.calls.store.stale(), host, &open);
         self.calls.store_key(put).await.map_err(other)?;

@@ -2,12 +2,12 @@
 
 use skep_proto::file::Content;
 use skep_proto::route::Issuer;
+use skep_proto::time::WallTime;
 use tonic::Status;
 
 use super::acme::Acme;
 use super::{INTERNAL_CA, RouteCalls};
 use crate::decision::{OrderError, Output};
-use crate::raft_store::wall_time;
 use crate::routes::pem;
 use crate::state::{Issued, RouteOperation};
 
@@ -23,7 +23,7 @@ impl RouteCalls {
     }
 
     async fn obtain(&self, host: &str, issuer: &Issuer) -> Result<Issued, OrderError> {
-        let check = |pem| pem::check(host, pem, wall_time());
+        let check = |pem| pem::check(host, pem, WallTime::now());
         Ok(match issuer {
             Issuer::Acme => check(Acme::order(self, host).await?)?,
             Issuer::Secret(chain, key) => {

@@ -11,7 +11,6 @@ use tonic::Status;
 use super::RouteCalls;
 use super::acme::{Http, certificate_id, reason};
 use crate::decision::Output;
-use crate::raft_store::wall_time;
 use crate::routes::Settings;
 use crate::state::Issued;
 
@@ -49,7 +48,7 @@ impl RouteCalls {
             for (host, record) in state.certificates() {
                 if let Some(issued) = &record.issued
                     && record.source == settings.directory
-                    && issued.not_after > wall_time()
+                    && issued.not_after > WallTime::now()
                     && is_due(host)
                 {
                     due.push((host.clone(), issued.clone()));
@@ -59,7 +58,7 @@ impl RouteCalls {
                 schedules.extend(ask(settings, due).await);
             }
 
-            let (now, mut hosts) = (wall_time(), Vec::new());
+            let (now, mut hosts) = (WallTime::now(), Vec::new());
             for (host, schedule) in schedules.iter_mut() {
                 if let Some(renewal) = schedule.renewal.take_if(|renewal| renewal.at <= now) {
                     tracing::info!(host, "the CA wants a certificate renewed");

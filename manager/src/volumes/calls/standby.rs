@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use skep_proto::ids::NodeId;
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 use skep_proto::wire::node_standby_copies_client::NodeStandbyCopiesClient;
 use tonic::transport::Channel;
@@ -13,7 +14,7 @@ use tonic::{Code, Status};
 use super::in_time;
 use crate::decision::{Output, StandbyOutput, StandbyStep};
 use crate::plan::{standby, standby_copy};
-use crate::raft_store::{RaftStore, wall_time};
+use crate::raft_store::RaftStore;
 use crate::record::write_standby;
 use crate::rpc::errors;
 use crate::state::volumes::aside_name;
@@ -88,7 +89,7 @@ impl StandbyCalls {
         };
         let mut source = self.client(standby.source).await?;
         let at = self.store.now();
-        let wall = wall_time();
+        let wall = WallTime::now();
         let sent = source.send_capture(request).await?.into_inner();
         if origin.is_some_and(|origin| origin != sent.origin) {
             return Ok(StandbyOutput::Replaced);

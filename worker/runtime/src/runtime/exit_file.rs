@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use skep_proto::time::WallTime;
 use skep_shim::protocol::{self, Exit, Failure, StateRecord};
 
 use super::paths::ContainerPaths;
@@ -45,7 +46,7 @@ pub(super) fn lost(why: &str) -> Exit {
         code: 255,
         signal: None,
         oom_kills: 0,
-        at_ms: super::now_ms(),
+        at_ms: WallTime::now().unix_millis(),
         failure: Some(failure),
     }
 }

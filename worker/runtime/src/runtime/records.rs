@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::paths::{ContainerPaths, RECORD_VERSION, Record};
-use super::{Inner, check_id, now_ms};
+use super::{Inner, check_id};
+use skep_proto::time::WallTime;
 
 impl Inner {
     pub(super) fn records(&self) -> io::Result<Vec<(Record, ContainerPaths)>> {
@@ -58,7 +59,7 @@ impl Inner {
             stop_signal: libc::SIGTERM,
             memory_limit: None,
             group: self.cgroups.existing(id),
-            created_ms: now_ms(),
+            created_ms: WallTime::now().unix_millis(),
             program: None,
             logless: false,
             log_path: None,

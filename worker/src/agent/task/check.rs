@@ -13,7 +13,6 @@ use crate::agent::step::HealthState;
 use crate::containers::health::log::{CheckRun, Condition};
 use crate::containers::health::run::{MAX_OUTPUT, outcome, plan, test};
 use crate::containers::{ExecError, Exit};
-use crate::node::clock::wall_now;
 use skep_runtime::runtime::RunOutcome;
 
 impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
@@ -32,7 +31,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
                 .as_ref()
                 .is_none_or(|order| order.task.desired > TaskState::Running)
         };
-        let (plan, began) = (plan(&check), wall_now());
+        let (plan, began) = (plan(&check), WallTime::now());
         enum Ended {
             Exited(Exit),
             Ran(Result<RunOutcome, ExecError>, Stall),
@@ -87,7 +86,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             tracing::info!(task.id = %self.id, reason, "stopping an unhealthy task");
         } else if !was_well && is_well {
             self.tools.exec.health_changed(self.id, true);
-            self.local.since = wall_now();
+            self.local.since = WallTime::now();
             // Persist this for a later daemon, since a running task must not go back to starting.
             self.keep().await;
         }

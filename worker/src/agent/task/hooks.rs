@@ -7,6 +7,7 @@ use skep_netd::Kernel;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::Hook;
 use skep_proto::task::TaskState;
+use skep_proto::time::WallTime;
 use skep_runtime::runtime::{ExecPlan, Privileges, Streams};
 use tokio::time::Instant;
 
@@ -14,7 +15,6 @@ use super::exec::TaskRuntime;
 use super::{DesiredTask, Driver, TaskAssignment};
 use crate::containers::health::Outcome;
 use crate::containers::health::run::{MAX_OUTPUT, outcome};
-use crate::node::clock::wall_now;
 
 /// As long as a rollout waits for a task by default.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(600);
@@ -44,7 +44,7 @@ impl<E: TaskRuntime, K: Kernel> Driver<E, K> {
             }
             Ok(Outcome::Well) => {
                 self.local.has_run_post_start = true;
-                self.local.since = wall_now();
+                self.local.since = WallTime::now();
             }
         }
         self.keep().await;

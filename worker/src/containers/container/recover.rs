@@ -5,8 +5,9 @@ use std::path::Path;
 use std::time::SystemTime;
 
 use skep_proto::ids::TaskId;
+use skep_proto::time::WallTime;
 
-use super::{ContainerManager, chain, exit, files, off_runtime, wall};
+use super::{ContainerManager, chain, exit, files, off_runtime};
 use crate::containers::request::NAME;
 use crate::containers::{ExecError, Exit, RecoveredContainer, RecoveredStage};
 use skep_image::Source;
@@ -81,7 +82,7 @@ impl<S: Source + 'static> ContainerManager<S> {
         }
         Ok(Some(RecoveredContainer {
             task,
-            since: wall(since),
+            since: since.into(),
             stage,
             grace: container.stop_grace(),
             has_mounts,
@@ -158,7 +159,7 @@ fn is_replaced(container: &Container, files: &Path, current: &Path) -> bool {
 }
 
 fn lost(task: TaskId, error: String) -> RecoveredContainer {
-    let at = wall(SystemTime::now());
+    let at = WallTime::now();
     RecoveredContainer {
         task,
         since: at,

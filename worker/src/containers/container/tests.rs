@@ -286,7 +286,7 @@ async fn a_server_is_recovered_and_stops_promptly() {
         .await
         .unwrap();
     let pid = exec.start(TASK).await.unwrap();
-    let started = wall(SystemTime::now());
+    let started = WallTime::now();
     drop(exec);
     let exec = rig.exec();
     let found = exec.recover().await.unwrap();

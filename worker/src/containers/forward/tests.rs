@@ -40,7 +40,7 @@ impl Rig {
                 hostname: "node".into(),
                 ..LogSubject::default()
             },
-            created: UNIX_EPOCH,
+            created: SystemTime::UNIX_EPOCH,
             tag: "shop".into(),
             attributes: [("app.tier".into(), "a\nb".into())].into(),
         };

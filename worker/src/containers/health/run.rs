@@ -8,7 +8,6 @@ use skep_runtime::runtime::{ExecPlan, Privileges, RunOutcome, Streams};
 use crate::containers::ExecError;
 use crate::containers::health::log::CheckRun;
 use crate::containers::health::{Check, Outcome};
-use crate::node::clock::wall_now;
 
 /// Bytes of a check's output that are kept and shown with the container.
 pub(crate) const MAX_OUTPUT: usize = 1024;
@@ -20,7 +19,7 @@ pub(crate) fn test(began: WallTime, ran: &Result<RunOutcome, ExecError>) -> Chec
     };
     CheckRun {
         began,
-        ended: wall_now(),
+        ended: WallTime::now(),
         code,
         output,
     }

@@ -90,7 +90,7 @@ fn a_log_with_a_damaged_description_is_kept_and_a_foreign_directory_is_left_alon
     fs::create_dir(root.path().join("lost+found")).unwrap();
 
     let archive = LogArchive::open(root.path().to_owned());
-    archive.trim(MAX_BYTES, millis(SystemTime::now()));
+    archive.trim(MAX_BYTES, WallTime::now().unix_millis());
     assert_eq!(tasks(&archive), ["api1"]);
     assert!(archive.path("api1").exists());
 

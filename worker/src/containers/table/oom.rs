@@ -10,10 +10,9 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use skep_proto::time::WallTime;
 use skep_runtime::runtime::{Container, Ended};
 use tokio::sync::watch;
-
-use crate::node::clock::wall_now;
 
 /// How late the event of a container that keeps running can be.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +29,7 @@ pub(crate) struct OomWatch {
 impl Default for OomWatch {
     fn default() -> Self {
         Self {
-            opened_ms: wall_now().unix_millis(),
+            opened_ms: WallTime::now().unix_millis(),
             reported: Mutex::default(),
             machine: OnceLock::new(),
         }

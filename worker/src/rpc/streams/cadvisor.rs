@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fmt::{self, Display};
 use std::time::Duration;
 
+use skep_proto::time::WallTime;
 use skep_proto::wire::{self, containers_server::Containers};
 use skep_runtime::procfs;
 use skep_runtime::runtime::Container;
 use tonic::{Request, Status};
 
 use super::{StreamServer, stats};
-use crate::node::clock::wall_now;
 
 /// The container labels that are exported. Others may hold password hashes, and metrics need no authentication.
 const LABELS: [&str; 8] = [
@@ -115,7 +115,7 @@ impl Families {
             ("container_fs_reads_bytes_total", usage.block_read),
             ("container_fs_writes_bytes_total", usage.block_written),
             ("container_threads", usage.pids),
-            ("container_last_seen", wall_now().unix_millis() / 1000),
+            ("container_last_seen", WallTime::now().unix_millis() / 1000),
         ] {
             self.add(name, &labels, value);
         }

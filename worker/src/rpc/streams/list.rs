@@ -1,7 +1,6 @@
 //! Lists and inspects the containers of tasks.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
+use skep_proto::time::WallTime;
 use skep_proto::wire;
 
 use super::details::{self, ContainerDetails, Sources};
@@ -58,11 +57,6 @@ pub(super) async fn inspect(
     details::with_drivers(response, &sources.volumes)
 }
 
-fn millis(at: SystemTime) -> u64 {
-    let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
 async fn entry(container: &Container, about: ContainerDetails) -> wire::ContainerEntry {
     let ended = container.ended();
     let state = match &ended {
@@ -82,7 +76,9 @@ async fn entry(container: &Container, about: ContainerDetails) -> wire::Containe
         created_ms: container.created_ms(),
         pid: container.pid().filter(|_| ended.is_none()),
         exit_code: ended.as_ref().map(|ended| ended.code),
-        ended_ms: ended.as_ref().map_or(0, |ended| millis(ended.at)),
+        ended_ms: ended
+            .as_ref()
+            .map_or(0, |ended| WallTime::from(ended.at).unix_millis()),
         reason: ended.and_then(|ended| ended.reason).unwrap_or_default(),
         image: container
             .labels()
@@ -91,7 +87,9 @@ async fn entry(container: &Container, about: ContainerDetails) -> wire::Containe
             .unwrap_or_default(),
         command: container.command().to_vec(),
         log_path: container.log_path().display().to_string(),
-        started_ms: container.started().map_or(0, millis),
+        started_ms: container
+            .started()
+            .map_or(0, |at| WallTime::from(at).unix_millis()),
         health: about.health.as_ref().map(details::health),
         mounts: about.mounts,
         networks: about.networks,

@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use skep_proto::log::LogRetention;
+use skep_proto::time::unix_nanos;
 use skep_proto::wire;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
@@ -173,14 +174,9 @@ pub(super) fn record(record: &Record) -> wire::LogRecord {
     };
     wire::LogRecord {
         source: 0,
-        at_ns: nanos(record.at),
+        at_ns: unix_nanos(record.at),
         stream: stream.into(),
         line: record.line.clone(),
         attrs: record.attrs.clone(),
     }
-}
-
-fn nanos(at: SystemTime) -> u64 {
-    let since = at.duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }

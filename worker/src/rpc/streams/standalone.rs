@@ -1,11 +1,12 @@
 //! The RPC service that creates, controls and removes standalone containers. It only converts requests and responses.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use skep_proto::engine_api;
 use skep_proto::ids::TaskId;
 use skep_proto::spec::ResourceChange;
 use skep_proto::standalone::{Restart, StandaloneSpec};
+use skep_proto::time::unix_nanos;
 use skep_proto::wire;
 use tokio::sync::mpsc;
 use tonic::codegen::BoxStream;
@@ -14,7 +15,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::response::ResponseStream;
 use super::{attach, exec};
 use crate::containers::error::Error;
-use crate::standalone::{Access, AttachTarget, Handle, Standalone, StopOptions, now_ns};
+use crate::standalone::{Access, AttachTarget, Handle, Standalone, StopOptions};
 
 /// The RPC service for standalone containers, to be served on the daemon's socket only.
 #[derive(Clone, Debug)]
@@ -215,7 +216,9 @@ impl wire::standalone_server::Standalone for StandaloneService {
         let (sender, receiver) = mpsc::channel(exec::QUEUE_LEN);
         tokio::spawn(async move {
             loop {
-                let left = until.map(|it| Duration::from_nanos(it.saturating_sub(now_ns())));
+                let left = until.map(|it| {
+                    Duration::from_nanos(it.saturating_sub(unix_nanos(SystemTime::now())))
+                });
                 let next = tokio::select! {
                     biased;
                     // The budget of a busy task would make kept events look pending.

@@ -11,6 +11,7 @@ use std::path::Path;
 
 use skep_fs::{cleanup, disk_space};
 use skep_image::unpack::{Kind, Limits, UnpackError, Unpacking, Window};
+use skep_proto::time::WallTime;
 
 use super::backup::HAS_OPTIONS;
 use crate::volumes::error::IoContext;
@@ -34,7 +35,7 @@ impl Volumes {
         self.locked(name, |dir| self.check_restorable(dir))?;
         let staged = self.place(&format!("{CREATING_PREFIX}{:032x}", rand::random::<u128>()));
         let mut restore = || {
-            let now = crate::node::clock::wall_now().unix_millis();
+            let now = WallTime::now().unix_millis();
             staged.make(&Record::new(BTreeMap::new(), BTreeMap::new(), now, None))?;
             let skipped = unpack(archive, &staged.content()).map_err(|it| refused(name, &it))?;
             let synced = File::open(&staged.root).and_then(|it| Ok(rustix::fs::syncfs(it)?));

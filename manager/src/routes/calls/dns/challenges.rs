@@ -12,13 +12,13 @@ use prost::Message;
 use skep_proto::encryption::is_public;
 use skep_proto::file::Content;
 use skep_proto::route::wildcard_of;
+use skep_proto::time::WallTime;
 use tonic::Status;
 
 use super::DnsError;
 use super::lookup::{Authority, Expectation, texts_in};
 use super::provider::{Provider, Text};
 use crate::decision::Output;
-use crate::raft_store::wall_time;
 use crate::record::stored;
 use crate::routes::calls::RouteCalls;
 use crate::state::routes::dns::is_within;
@@ -159,7 +159,7 @@ impl<'a> DnsChallenge<'a> {
             value: text.value.clone(),
             host: text.host.clone(),
             authorization: text.authorization.clone(),
-            added: wall_time().unix_millis(),
+            added: WallTime::now().unix_millis(),
         });
         self.calls.store_challenges(&state, all).await?;
         drop(state);
@@ -260,7 +260,9 @@ impl RouteCalls {
                 Ok(provider) => provider.remove_text(&text).await,
                 Err(error) => Err(error.clone()),
             };
-            let age = wall_time().unix_millis().saturating_sub(challenge.added);
+            let age = WallTime::now()
+                .unix_millis()
+                .saturating_sub(challenge.added);
             let is_retried = age < MAX_AGE_MS && state.route_settings().dns.provider.is_some();
             match result {
                 Ok(()) => {}

@@ -11,12 +11,12 @@ use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType, TSigner};
 use hickory_resolver::TokioResolver;
 use skep_machine::probe::resolver_builder;
+use skep_proto::time::WallTime;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::DnsError;
-use crate::raft_store::wall_time;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -148,7 +148,7 @@ impl NameServer {
             }
             let mut verifier = None;
             if let Some(key) = &self.key {
-                verifier = request.finalize(key, wall_time().unix_millis() / 1000)?;
+                verifier = request.finalize(key, WallTime::now().unix_millis() / 1000)?;
             }
             let request = request.to_vec()?;
             let length = u16::try_from(request.len())?.to_be_bytes();
