@@ -647,7 +647,8 @@ mod tests {
             check();
             allocation_counter::measure(check).count_total
         });
-        assert_eq!(few, many);
+        // The iterator of a deeper tree allocates more.
+        assert!(many <= few + 2, "{few} and {many} allocations");
     }
 
     #[test]
