@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use skep_deploy::rollout::{RolloutResult, SlotProgress};
+use skep_deploy::stack::apply::{self, DeployAction, Observer, Removal, ServiceSummary, Session};
 use skep_harness::cluster::Cluster;
 use skep_proto::wire::scheduling_client::SchedulingClient;
 use skep_proto::{channel, wire};
@@ -27,6 +29,7 @@ fn commands_skip_the_work_that_they_do_not_need() {
     a_trigger_gets_the_whole_context(&cluster);
     a_long_audit_log_is_one_table(&cluster);
     the_request_for_an_unchanged_run_waits(&cluster);
+    a_removal_reads_no_service_of_other_stacks(&cluster);
 }
 
 fn a_trigger_gets_the_whole_context(cluster: &Cluster) {
@@ -72,4 +75,46 @@ fn the_request_for_an_unchanged_run_waits(cluster: &Cluster) {
         client.list_jobs(request).await.unwrap();
         assert!(start.elapsed() >= Duration::from_secs(1));
     });
+}
+
+struct Silent;
+
+impl Observer for Silent {
+    fn action(&self, _: DeployAction<'_>, _: &str) -> anyhow::Result<()> {
+        Ok(())
+    }
+    fn notice(&self, _: &str) {}
+    fn service(&self, _: ServiceSummary<'_>) {}
+    fn tasks(&self, _: &str, _: &[SlotProgress]) {}
+    fn ended(&self, _: &RolloutResult) {}
+}
+
+fn a_removal_reads_no_service_of_other_stacks(cluster: &Cluster) {
+    // Allocations are counted on this thread only.
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().build().unwrap();
+    let socket = cluster.lab.socket(NODE).unwrap();
+    let count = || {
+        let counted = allocation_counter::measure(|| {
+            let client = runtime.block_on(skep_client::Client::local(&socket));
+            let session = Session {
+                client: &client.unwrap(),
+                observer: &Silent,
+            };
+            let removal = runtime.block_on(apply::remove(session, "absent", Removal::Detached));
+            assert!(
+                removal
+                    .unwrap_err()
+                    .to_string()
+                    .contains("there is no stack")
+            );
+        });
+        counted.count_total
+    };
+
+    let before = count();
+    let create = "for n in $(seq 30); do skep-tested service create -d --name s$n --replicas 0 localhost/box sh; done";
+    cluster.shell(NODE, create);
+    let after = count();
+    assert!(after < before + 90, "{before} and {after} allocations");
 }
