@@ -194,7 +194,7 @@ impl Standalone {
         let bridges = self.shared.bridges.lock().damage.clone();
         self.all()
             .iter()
-            .filter_map(|it| it.damage().cloned())
+            .filter_map(|entry| entry.damage().cloned())
             .chain(bridges)
             .collect()
     }

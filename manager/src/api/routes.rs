@@ -48,7 +48,7 @@ impl Routing for Control {
             let order =
                 certificates::order_for(&wanted, &route.host).filter(|_| route.tls.is_some());
             let issued = order.and_then(|it| state.certificate(&it.host)?.issued.as_ref());
-            let due = order.filter(|it| it.is_due(&state, WallTime::now()));
+            let due = order.filter(|order| order.is_due(&state, WallTime::now()));
             let message = due.map(|it| {
                 it.obstacle(&state, self.store.now())
                     .unwrap_or_else(|| "being issued".to_owned())

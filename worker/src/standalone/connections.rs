@@ -329,7 +329,7 @@ impl StandaloneRunner {
     pub(super) async fn converge(&self, entry: &Entry) -> Result<(), Error> {
         let (id, record) = (entry.id, entry.record());
         // A damaged record does not say which networks the container should have.
-        if entry.damage().is_some() || entry.run().is_none_or(|it| it.ended().is_some()) {
+        if entry.damage().is_some() || entry.run().is_none_or(|run| run.ended().is_some()) {
             return Ok(());
         }
         self.remove_unwanted(entry).await?;

@@ -147,7 +147,9 @@ impl Shared {
 
     pub(super) async fn save(&self, id: TaskId, record: Record) -> Result<(), Error> {
         // A stand-in must not replace a damaged record.
-        self.table.get(id).map_or(Ok(()), |it| it.check_intact())?;
+        self.table
+            .get(id)
+            .map_or(Ok(()), |entry| entry.check_intact())?;
         let records = self.config.records(Owner::of(id));
         off_runtime(move || {
             records.save(id, &record).map_err(|error| {
@@ -179,7 +181,7 @@ impl StandaloneRunner {
                 // Its exit is about to be handled.
                 Some(_) => drop(turn),
             }
-            entry.until(|it| it.exits != exits).await;
+            entry.until(|status| status.exits != exits).await;
         }
     }
 
@@ -189,7 +191,7 @@ impl StandaloneRunner {
         entry: &Arc<Entry>,
         options: StopOptions,
     ) -> Result<(), Error> {
-        entry.change(|it| it.is_restarted = true);
+        entry.change(|status| status.is_restarted = true);
         let restarted = async {
             entry.check_intact()?;
             self.shared.stop(entry, options).await?;
@@ -198,7 +200,7 @@ impl StandaloneRunner {
             Ok(())
         };
         let restarted = restarted.await;
-        entry.change(|it| it.is_restarted = false);
+        entry.change(|status| status.is_restarted = false);
         restarted
     }
 

@@ -164,7 +164,7 @@ impl StandaloneRunner {
         let found = self.shared.table.find(reference, None);
         let other = found.map_err(|error| Error::Conflict(error.in_option("--network")))?;
         let address = other.status().address;
-        request.addresses.extend(address.map(|it| it.addr()));
+        request.addresses.extend(address.map(|own| own.addr()));
         let other = other.run().ok_or_else(not_running)?;
         let file = other
             .network_namespace()

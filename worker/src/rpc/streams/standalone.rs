@@ -216,8 +216,8 @@ impl wire::standalone_server::Standalone for StandaloneService {
         let (sender, receiver) = mpsc::channel(exec::QUEUE_LEN);
         tokio::spawn(async move {
             loop {
-                let left = until.map(|it| {
-                    Duration::from_nanos(it.saturating_sub(unix_nanos(SystemTime::now())))
+                let left = until.map(|end_ns| {
+                    Duration::from_nanos(end_ns.saturating_sub(unix_nanos(SystemTime::now())))
                 });
                 let next = tokio::select! {
                     biased;
