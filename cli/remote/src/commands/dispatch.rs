@@ -72,9 +72,11 @@ fn acts_on_this_machine(command: &RootCommand) -> bool {
 fn scope(command: &RootCommand) -> Scope {
     use RootCommand::{Build, Builder, Container, Image, Swarm, System, Volume};
     use SwarmRequest::{Init, Join, Leave, Restore, Unlock};
+    use VolumeCommand::{Ls, Move, Promote, Rm, Use};
     match command {
-        // Not those that change a named node: on another manager, `self` would be another node.
-        Volume(VolumeCommand::Ls { cluster: true, .. }) => Scope::Cluster,
+        // These are needed most when a node is lost, which may be the host of the context.
+        Volume(Ls { cluster: true, .. } | Move(_) | Promote { .. } | Use(_)) => Scope::Cluster,
+        Volume(Rm(args)) if args.node.is_some() => Scope::Cluster,
         Build(_) | Builder(_) | Container(_) | Image(_) | System(_) | Volume(_) => Scope::Node,
         Swarm(SwarmCommand::Request(Init(_) | Join(_) | Leave(_) | Restore(_) | Unlock)) => {
             Scope::Node

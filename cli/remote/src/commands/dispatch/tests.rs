@@ -152,3 +152,22 @@ fn every_rollout_command_has_its_timeout_limited() {
         );
     }
 }
+
+#[test]
+fn the_commands_for_the_copies_of_volumes_may_use_any_manager() {
+    for (line, is_of_cluster) in [
+        ("promote rows", true),
+        ("use rows --empty", true),
+        ("move rows --to b", true),
+        ("rm rows --node b", true),
+        ("ls --cluster", true),
+        ("rm rows", false),
+        ("ls", false),
+        ("restore rows", false),
+    ] {
+        let words = ["skep", "volume"].into_iter().chain(line.split(' '));
+        let command = CommandLine::try_parse_from(words).unwrap().command;
+        let found = matches!(scope(&command), Scope::Cluster);
+        assert_eq!(found, is_of_cluster, "{line}");
+    }
+}
