@@ -333,7 +333,8 @@ fn a_webhook_gets_the_loss_and_the_return_of_the_quorum() {
 #[test]
 #[ignore = "slow tier"]
 fn updates_jobs_and_a_change_of_leader_are_no_problems() {
-    let cluster = Cluster::up(SKEP, 3, 0);
+    // The one task of a service must be replaced within the default grace of an outage.
+    let cluster = Cluster::alone(SKEP, 3, 0);
     import_busybox(&cluster);
     let create = "service create --update-monitor 500ms";
     cluster.skep_ok(
