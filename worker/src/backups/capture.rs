@@ -2,7 +2,7 @@
 //!
 //! The copy is brought up to date while the containers run. Then all containers that can write to a source are frozen, and
 //! one more pass copies what may have changed. That copy counts only if every one of them was still frozen afterwards,
-//! and if no other machine has changed a shared directory meanwhile.
+//! and if no other machine or program has changed a bound directory meanwhile.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -327,7 +327,8 @@ impl Staging {
                 return Ok(Some(source));
             }
         }
-        Ok(None)
+        let mut directories = sources.iter().filter(|source| source.is_directory());
+        Ok(directories.find(|source| self.mirror(source).was_disturbed(&source.path)))
     }
 
     fn note_freeze(&mut self, sources: &[Source]) {

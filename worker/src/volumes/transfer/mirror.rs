@@ -57,6 +57,8 @@ pub(crate) enum Writers {
 pub(crate) struct Mirror {
     /// The entries whose copy is current for as long as the source has this stamp.
     stamps: HashMap<PathBuf, Stamp>,
+    /// What the last pass has seen of the entries that it has visited, if that was a tracked pass in a freeze.
+    frozen_stamps: HashMap<PathBuf, Stamp>,
     /// The kernel frees a file's extents when it is closed, which can wait until the containers run again.
     replaced: Vec<File>,
     /// Whether the copy can share extents with the source.
@@ -129,6 +131,7 @@ impl Mirror {
     /// Frees what only the passes of one capture need.
     pub(crate) fn finish(&mut self) {
         self.tracker = None;
+        self.frozen_stamps = HashMap::new();
         for path in std::mem::take(&mut self.large_files).take_unverified() {
             self.stamps.remove(&path);
         }
@@ -162,6 +165,23 @@ impl Mirror {
     /// Notes that all containers which can write to the source are frozen.
     pub(crate) fn note_freeze(&mut self) {
         self.frozen_at = Some(file_times::file_clock());
+    }
+
+    /// Whether a tracked source has changed behind the last pass. In a freeze, that is the work of a program outside the containers.
+    pub(crate) fn was_disturbed(&mut self, source: &Path) -> bool {
+        let Some(pending) = self.tracker.as_mut().map(Tracker::pending) else {
+            return false;
+        };
+        // An entry that has come or gone has changed its directory.
+        let differs = |path: &PathBuf| {
+            let known = self.frozen_stamps.get(path).or(self.stamps.get(path));
+            let now = source.join(path).symlink_metadata();
+            known.is_some_and(|known| now.is_ok_and(|about| Stamp::of(&about) != *known))
+        };
+        match pending {
+            Some(paths) => paths.iter().any(differs),
+            None => (self.frozen_stamps.keys().chain(self.stamps.keys())).any(differs),
+        }
     }
 
     /// Whether `copy` is a capture, and `source` has not changed since. It writes nothing, and reads only the files whose
@@ -219,6 +239,7 @@ impl Mirror {
         interrupt: &Interrupt<'_>,
     ) -> io::Result<()> {
         self.is_capture = false;
+        self.frozen_stamps.clear();
         let open_files = match writers {
             Writers::Running => OpenFiles::default(),
             Writers::Frozen => std::mem::take(&mut self.open_files).finalized(),
@@ -344,6 +365,10 @@ impl<'a> Pass<'a> {
                 tracker.revisit(&node.path);
             }
             tracker.step();
+            if self.writers == Writers::Frozen {
+                let stamp = Stamp::of(&node.about);
+                self.mirror.frozen_stamps.insert(node.path.clone(), stamp);
+            }
         }
 
         let mut level = self.levels.pop().ok_or(io::ErrorKind::InvalidData)?;

@@ -129,6 +129,40 @@ fn an_open_file_is_not_skipped_without_a_freeze_and_its_unchanged_copy_is_not_to
     assert!(mirror.stamps.is_empty());
 }
 
+#[test]
+fn a_change_behind_a_frozen_pass_is_noticed() {
+    let changes = [
+        (":", false),
+        ("cat old sub/new", false),
+        ("echo more >>old", true),
+        ("echo more >>sub/new", true),
+        ("touch sub/other", true),
+        ("rm old", true),
+    ];
+    for (change, is_disturbed) in changes {
+        let [source, staging] = directories();
+        let mut mirror = Mirror::default();
+        mirror.track(source.path());
+        for (script, writers) in [
+            ("mkdir sub; echo 1 >old; echo 1 >moved", Writers::Running),
+            ("mv moved sub/new; echo 2 >>sub/new", Writers::Frozen),
+        ] {
+            shell(source.path(), script);
+            settle(staging.path());
+            let name = "copy".as_ref();
+            let pass = mirror.update(source.path(), staging.path(), name, writers, &|| Ok(()));
+            pass.unwrap();
+        }
+
+        shell(source.path(), change);
+        assert_eq!(
+            mirror.was_disturbed(source.path()),
+            is_disturbed,
+            "{change}"
+        );
+    }
+}
+
 /// The usual temporary directory may be in memory, where no change is tracked.
 fn directories() -> [tempfile::TempDir; 2] {
     [(); 2].map(|()| tempfile::tempdir_in("/var/tmp").unwrap())

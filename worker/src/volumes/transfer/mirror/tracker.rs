@@ -35,6 +35,13 @@ impl Changes {
         })
     }
 
+    fn list(&self, path: PathBuf, paths: &mut Vec<PathBuf>) {
+        for (name, changes) in &self.entries {
+            changes.list(path.join(name), paths);
+        }
+        paths.push(path);
+    }
+
     fn merge(&mut self, other: Self) {
         self.is_whole |= other.is_whole;
         for (name, changes) in other.entries {
@@ -133,6 +140,14 @@ impl Tracker {
         } else {
             self.count
         }
+    }
+
+    /// Returns the entries that may have changed since the last pass began, and their directories. `None` stands for all.
+    pub(super) fn pending(&mut self) -> Option<Vec<PathBuf>> {
+        self.drain();
+        let mut paths = Vec::new();
+        self.changes.list(PathBuf::new(), &mut paths);
+        (!self.changes.is_whole).then_some(paths)
     }
 
     /// Returns what a pass that starts now has to visit.
