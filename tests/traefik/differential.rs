@@ -187,6 +187,10 @@ fn judge(
     let has_restricted_http = routers
         .iter()
         .any(|router| router.has_http && router.is_restricted);
+    let is_restricted_in_lower_case = skep.url.ends_with("/A")
+        && routers
+            .iter()
+            .any(|router| router.is_restricted && router.labels.contains("(`/a"));
     Some(match (index(traefik), index(skep)) {
         (None, None) => "both-stop",
         (one, other) if one == other => {
@@ -201,6 +205,7 @@ fn judge(
             "blocked"
         }
         (_, None) if is_unclean && matches!(skep.status, 400 | 404) => "ambiguous-path",
+        (_, None) if is_restricted_in_lower_case && skep.status == 400 => "other-case",
         (_, None) if !is_secure && matches!(skep.status, 301 | 308 | 403) => "https-redirect",
         (Some(wide), _) if routers[wide].is_restricted => return None,
         _ if is_secure && has_restricted_http => "restricted-http-router",
