@@ -191,14 +191,12 @@ impl Supervisor {
     /// Sends a command, and then does whatever else the proxy needs to serve the table.
     async fn converge(&mut self, mut command: wire::ProxyCommand) -> io::Result<wire::ProxyStatus> {
         self.follow_log_settings();
-        let (socket, stop) = (
-            socket(&self.exec_root),
-            wire::ProxyCommand {
+        let socket = socket(&self.exec_root);
+        let Some(table) = &self.table else {
+            let stop = wire::ProxyCommand {
                 stop: true,
                 ..Default::default()
-            },
-        );
-        let Some(table) = &self.table else {
+            };
             return Ok(skep_proxy::call(&socket, &stop).await?.unwrap_or_default());
         };
         let ports = [table.http_port, table.https_port];
@@ -206,7 +204,6 @@ impl Supervisor {
             .await?
             .unwrap_or_default();
         if status.ports != ports || status.release != skep_proto::version::full() {
-            skep_proxy::call(&socket, &stop).await?;
             if self
                 .failure
                 .as_ref()
@@ -234,6 +231,7 @@ impl Supervisor {
     }
 }
 
+/// Starts a proxy, which replaces the one that runs.
 async fn start(exec_root: &Path, ports: [u32; 2]) -> io::Result<()> {
     let mut child = Command::new("/proc/self/exe")
         .arg0("skep")

@@ -23,6 +23,7 @@ mod options;
 mod outgoing;
 mod password;
 mod path;
+mod predecessor;
 mod process;
 mod proxy_protocol;
 mod query;

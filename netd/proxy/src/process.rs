@@ -20,6 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use crate::access_log::COLLECT_INTERVAL;
 use crate::context::Config;
 use crate::control::Proxy;
+use crate::predecessor;
 use crate::server::ACCEPT_RETRY;
 
 /// The first argument of the process. Its directory, the interface to the tasks and its two ports follow.
@@ -49,12 +50,7 @@ fn start(arguments: &[OsString]) -> io::Result<()> {
     let [directory, device, http, https] = arguments else {
         return Err(io::Error::other("only the daemon starts the proxy"));
     };
-    let listen = |port: &OsString| {
-        let port = port.to_string_lossy().parse().map_err(io::Error::other)?;
-        listen(port)
-            .map_err(|error| io::Error::other(format!("cannot listen on port {port}: {error}")))
-    };
-    let (http, https) = (listen(http)?, listen(https)?);
+    let [http, https] = listeners(Path::new(directory), [http, https])?;
     let threads = std::thread::available_parallelism().map_or(1, |it| it.get().min(MAX_THREADS));
     let control = confine(Path::new(directory))
         .map_err(|error| io::Error::other(format!("cannot confine the proxy: {error}")))?;
@@ -78,6 +74,26 @@ fn start_worker() -> io::Result<Handle> {
     let handle = runtime.handle().clone();
     std::thread::Builder::new().spawn(move || runtime.block_on(std::future::pending::<()>()))?;
     Ok(handle)
+}
+
+/// Returns a listener for each port: that of the proxy which this one replaces, or a new one.
+fn listeners(directory: &Path, [http, https]: [&OsString; 2]) -> io::Result<[TcpListener; 2]> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let mut inherited = runtime.block_on(predecessor::replace(&directory.join(SOCKET)))?;
+    drop(runtime);
+
+    let mut take = |port: &OsString| {
+        let port = port.to_string_lossy().parse().map_err(io::Error::other)?;
+        let has_port = |listener: &mut TcpListener| {
+            let address = listener.local_addr();
+            address.is_ok_and(|address| address.port() == port)
+        };
+        let found = inherited.extract_if(.., has_port).next();
+        found
+            .map_or_else(|| listen(port), Ok)
+            .map_err(|error| io::Error::other(format!("cannot listen on port {port}: {error}")))
+    };
+    Ok([take(http)?, take(https)?])
 }
 
 fn listen(port: u16) -> io::Result<TcpListener> {

@@ -16,6 +16,8 @@ use client::{Client, connect, failures};
 const ON: &str = "node-1";
 const CREATE: &str =
     "service create --update-monitor 100ms --rollback-monitor 100ms --stop-signal KILL --name";
+/// Prints the inode of the socket, which a proxy takes over from the one that it replaces.
+const LISTENER_ON_80: &str = "ss -Hlte 'sport = :80' | grep -o 'ino:[0-9]*'";
 
 #[track_caller]
 fn ends(cluster: &Cluster, line: &str, code: i32, words: &str) {
@@ -226,6 +228,7 @@ fn routes_follow_their_services_and_settings() {
     }
     updates_change_ports_and_fail_on_errors(&cluster, &root, &busybox);
     stacks_have_own_certificates_and_traefik_labels(&cluster, &root);
+    let socket = cluster.shell("node-2", LISTENER_ON_80);
     cluster.skep_ok(
         ON,
         "route config --constraint node.role==worker --https-port 8443",
@@ -236,6 +239,7 @@ fn routes_follow_their_services_and_settings() {
             .0,
         200
     );
+    assert_eq!(cluster.shell("node-2", LISTENER_ON_80), socket);
     cluster.until("the manager has no proxy", || {
         connect(&cluster, ON, 80).is_err()
     });
