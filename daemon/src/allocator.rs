@@ -1,11 +1,9 @@
-//! Keeps glibc's heap close to the memory in use.
+//! Keeps the heap close to the memory in use.
 //!
-//! By default it has eight arenas per core, and each stays as large as it was at its busiest. mimalloc schedules faster,
-//! but uses a third more memory on a busy node, and keeps it.
-#![expect(
-    unsafe_code,
-    reason = "`mallopt` and `malloc_trim` have no safe wrappers"
-)]
+//! Both allocators return free pages only in the course of other work, so a daemon at rest would keep them.
+
+#[cfg(target_env = "gnu")]
+pub(crate) mod glibc;
 
 use std::time::Duration;
 
@@ -17,24 +15,6 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const BUSY: Duration = Duration::from_secs(1);
 /// A daemon that stays busy is trimmed all the same after so many intervals.
 const MAX_INTERVALS: u32 = 12;
-/// The number of threads that allocate much: those of the daemon's runtime and of Raft.
-const MAX_ARENAS: usize = 4;
-/// Larger blocks are mapped one by one. glibc would raise this up to 32 MiB, and keep twice as much free in each arena.
-const MMAP_THRESHOLD: libc::c_int = 2 << 20;
-
-/// Must be called before the first thread starts.
-pub(crate) fn configure() {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let arenas = libc::c_int::try_from(cores.min(MAX_ARENAS)).unwrap_or(1);
-    for (parameter, value) in [
-        (libc::M_ARENA_MAX, arenas),
-        (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD),
-        (libc::M_TRIM_THRESHOLD, 2 * MMAP_THRESHOLD),
-    ] {
-        // SAFETY: it sets a number under the allocator's lock.
-        unsafe { libc::mallopt(parameter, value) };
-    }
-}
 
 /// Returns free pages to the system, until it is dropped.
 pub(crate) async fn trim_periodically() {
@@ -46,8 +26,10 @@ pub(crate) async fn trim_periodically() {
                 break;
             }
         }
-        // SAFETY: it takes the allocator's locks, and touches only free memory.
-        unsafe { libc::malloc_trim(0) };
+        #[cfg(target_env = "gnu")]
+        glibc::trim();
+        #[cfg(target_env = "musl")]
+        mimalloc::collect(true);
     }
 }
 

@@ -3,7 +3,6 @@
 //! `node` is the daemon's life cycle in and out of a cluster, `local` its gRPC service for clients, and `serve` and
 //! `listener` its sockets. It makes no decisions: managers decide, and workers execute.
 
-#[cfg(target_env = "gnu")]
 mod allocator;
 mod audit;
 mod audit_layer;
@@ -54,7 +53,7 @@ const THREADS: usize = 2;
 /// Fails if the daemon cannot start or hits a fatal error.
 pub fn run(settings: Settings) -> anyhow::Result<ExitCode> {
     #[cfg(target_env = "gnu")]
-    allocator::configure();
+    allocator::glibc::configure();
     set_umask();
     logging::start(&settings)?;
     if let Err(error) = skep_netd::descriptors::raise_limit() {
@@ -68,7 +67,6 @@ pub fn run(settings: Settings) -> anyhow::Result<ExitCode> {
         .build()
         .context("cannot start threads")?;
     skep_worker::use_own_threads().context("cannot start threads")?;
-    #[cfg(target_env = "gnu")]
     runtime.spawn(allocator::trim_periodically());
     runtime.block_on(serve::serve(settings))?;
     Ok(ExitCode::SUCCESS)

@@ -113,7 +113,7 @@ const API_BOUNDARY: [&str; 31] = [
 
 /// Files that may hold `unsafe`: they speak to the kernel.
 const KERNEL: [&str; 17] = [
-    "daemon/src/allocator.rs",
+    "daemon/src/allocator/glibc.rs",
     "tests/soak/heap.rs",
     "worker/runtime/src/cgroup/guard/resident.rs",
     "daemon/engine-api/src/kernel.rs",
