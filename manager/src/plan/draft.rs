@@ -112,6 +112,13 @@ impl<'a> Draft<'a> {
         self.shutting_down.contains(&node) || self.unresponsive.contains_key(&node)
     }
 
+    /// Whether a task waits for an order that its node cannot store.
+    pub(super) fn is_refused(&self, task: &Task) -> bool {
+        let why = task.node.and_then(|node| self.unresponsive.get(&node));
+        why == Some(&super::Unresponsive::Refusing)
+            && matches!(task.status.state, TaskState::Assigned | TaskState::Ready)
+    }
+
     /// Applies a change to the draft. A rejected change is skipped, and the next pass sees the cause.
     pub(super) fn change(&mut self, change: Change) {
         match self.attempt(change) {

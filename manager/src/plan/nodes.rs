@@ -60,8 +60,8 @@ fn withdraw_unaccepted(draft: &mut Draft<'_>) {
             continue;
         }
         for task in live_on(draft, node) {
-            let is_unaccepted =
-                task.status.state == TaskState::Assigned && task.desired == TaskState::Running;
+            let is_unaccepted = task.desired == TaskState::Running
+                && (task.status.state == TaskState::Assigned || draft.is_refused(&task));
             if is_unaccepted && can_start_elsewhere(draft, &task) {
                 draft.change(Change::SetDesired {
                     task: task.id,
@@ -81,7 +81,7 @@ fn can_start_elsewhere(draft: &Draft<'_>, task: &Task) -> bool {
     ) else {
         return false;
     };
-    // An update counts a task that it loses as failed.
+    // An update places its own tasks again.
     let is_updated = service
         .unfinished()
         .is_some_and(|update| update.replacing.contains(&task.slot));

@@ -419,6 +419,77 @@ fn a_task_that_its_node_cannot_have_accepted_goes_to_another() {
     }
 }
 
+/// Lets the nodes that respond bring their tasks to the desired state, until nothing changes.
+fn obey(leader: &mut Leader) {
+    for _ in 0..10 {
+        leader.wait(2000);
+        let responds = |node| !leader.unresponsive.contains_key(&node);
+        let tasks = leader.state.tasks();
+        let reports = tasks.filter(|task| task.node.is_some_and(responds));
+        let reports = reports.filter_map(|task| {
+            let state = task.desired.min(TaskState::Shutdown);
+            (task.status.state < state).then(|| Change::Observed {
+                task: task.id,
+                status: TaskStatus::of(state, WallTime::default()),
+            })
+        });
+        leader.apply(Entry::new(reports.collect()));
+    }
+}
+
+/// The disk of the first node fills up once it has stopped its old task and prepared the new one.
+fn update_on_a_full_disk(mode: Mode) -> Leader {
+    let (mut leader, full) = (Leader::new(Vec::new()), NodeId::new(1));
+    let container = ContainerSpec::new(skep_proto::image::BUILT_IN);
+    let mut spec = ServiceSpec::new("web", TaskSpec::new(container));
+    (spec.mode, spec.update.parallelism) = (mode, 0);
+    let service = builders::service(ServiceId::new(1), spec.clone());
+    leader.apply(Entry::new(vec![Change::PutService(Arc::new(service))]));
+    obey(&mut leader);
+
+    spec.task.force += 1;
+    let old = leader.state.service(ServiceId::new(1)).unwrap();
+    let new = crate::plan::revised(&leader.state, old, spec, crate::plan::Author::default());
+    leader.apply(Entry::new(vec![Change::PutService(Arc::new(new))]));
+    leader.settle();
+
+    let tasks = leader.state.tasks().filter(|task| task.node == Some(full));
+    let reports = Vec::from_iter(tasks.map(|task| Change::Observed {
+        task: task.id,
+        status: TaskStatus::of(task.desired, WallTime::default()),
+    }));
+    assert_eq!(reports.len(), 2);
+    leader.apply(Entry::new(reports));
+    leader.unresponsive.insert(full, Unresponsive::Refusing);
+    obey(&mut leader);
+    leader
+}
+
+#[test]
+fn an_update_moves_a_prepared_task_off_a_full_disk() {
+    let leader = update_on_a_full_disk(Mode::Replicated { replicas: 2 });
+    assert_eq!(places(&leader), [2, 2]);
+    let service = leader.state.service(ServiceId::new(1)).unwrap();
+    let update = service.update.as_ref().unwrap();
+    let tasks = Vec::from_iter(leader.state.tasks());
+    let is_done = update.failed.is_empty() && update.replacing.is_empty();
+    assert!(is_done, "{update:?} {tasks:?}");
+    let running = tasks
+        .iter()
+        .filter(|task| task.status.state == TaskState::Running);
+    let templates = Vec::from_iter(running.map(|task| task.template));
+    assert_eq!(templates, [update.to; 2]);
+}
+
+#[test]
+fn an_update_fails_for_a_task_that_has_to_stay_on_a_full_disk() {
+    let leader = update_on_a_full_disk(Mode::Global);
+    let service = leader.state.service(ServiceId::new(1)).unwrap();
+    let update = service.update.as_ref().unwrap();
+    assert!(service.updating().is_none(), "{update:?}");
+    assert!(update.message.contains("free disk space"), "{update:?}");
+}
+
 /// The only task runs on the first node, which is down while a peer reaches its containers.
 fn with_silent_daemon() -> Leader {
     let (mut leader, node) = (Leader::new(Vec::new()), NodeId::new(1));

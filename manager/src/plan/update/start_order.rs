@@ -192,7 +192,7 @@ pub(super) fn start(draft: &mut Draft<'_>) {
             others.filter_map(|other| stateful::may_run_until(&draft.state, other, draft.now));
         if let Some(until) = awaited.max().filter(|until| *until > draft.now) {
             draft.wake(until);
-        } else if alone(&draft.state, &task) {
+        } else if alone(draft, &task) {
             draft.change(Change::SetDesired {
                 task: task.id,
                 desired: TaskState::Running,
@@ -203,7 +203,8 @@ pub(super) fn start(draft: &mut Draft<'_>) {
 
 /// Whether no other task of the slot may hold a lease, or runs on a node that is not down. With start-first, a task that has not been told
 /// to stop does not block: it started running just as it was about to be replaced, and stops after this one starts.
-fn alone(state: &State, task: &Task) -> bool {
+fn alone(draft: &Draft<'_>, task: &Task) -> bool {
+    let state = &draft.state;
     let starts_first = state.service(task.service).is_some_and(|service| {
         let update = service.updating();
         update.is_some_and(|update| update.config.order == UpdateOrder::StartFirst)
@@ -223,8 +224,12 @@ fn alone(state: &State, task: &Task) -> bool {
             && state
                 .service(task.service)
                 .is_some_and(|it| !it.moving.contains(&other.id));
+        // Its node may not know it, and would then never report its end.
+        let is_withdrawn = other.desired == TaskState::Remove
+            && draft.is_refused(other)
+            && !stop::stops_first(state, other);
         beside
-            || !leased && waits
+            || !leased && (waits || is_withdrawn)
             || !leased && node.is_none_or(|node| node.status.state == NodeState::Down)
     })
 }
