@@ -120,6 +120,11 @@ fn settled(
     for node in lost {
         seen.nodes.entry(*node).or_default().session = SessionState::Silent;
     }
+    // A lost node renews no lease, and would otherwise be awaited for ever.
+    seen.leases.retain(|task| {
+        let node = state.task(*task).and_then(|task| task.node);
+        node.is_some_and(|node| !lost.contains(&node))
+    });
     for _ in 0..MAX_PASSES {
         let inputs = Inputs::at(now, &seen);
         let mut pass = super::pass(Scope::Marked, &state, inputs, &mut ids);

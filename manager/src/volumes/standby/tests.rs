@@ -581,7 +581,8 @@ fn a_copy_leaves_a_drained_node() {
 
 #[test]
 fn a_predicted_loss_promotes_a_copy_that_outlasts_it() {
-    let world = world_with(|_| {});
+    let mut world = world_with(|_| {});
+    world.liveness.leases = world.state.tasks().map(|task| task.id).collect();
     let predict = |nodes: &[u128]| {
         let lost = nodes.iter().copied().map(NodeId::new).collect();
         crate::plan::predict_loss(&world.state, &world.liveness, world.facts.now, &lost)
