@@ -105,8 +105,9 @@ fn released_cluster(released: &Path) -> Cluster {
     let mount =
         "--mount type=volume,src=disk,dst=/disk,volume-opt=type=tmpfs,volume-opt=device=tmpfs";
     let site = "--replicas 2 --update-monitor 100ms --route http://site.test,port=80 skep/hello";
+    let route = "--route http://test,port=80";
     for service in [
-        format!("--name stays --publish {PORT}:80 {mount} {global}"),
+        format!("--name stays --publish {PORT}:80 {route} {mount} {global}"),
         format!("--name changes {global}"),
         format!("--name site {site}"),
     ] {
@@ -144,6 +145,19 @@ fn site_works(cluster: &Cluster) {
     routes_are_served(cluster);
 }
 
+fn refuses_new_features(cluster: &Cluster) {
+    let database = "--name db --mount type=volume,src=rows,dst=/rows skep/hello";
+    for line in [
+        "swarm update --host-firewall",
+        "service update -d --standby on site",
+        &format!("service create -d --standby on {database}"),
+    ] {
+        let output = cluster.skep_output("node-2", line);
+        let is_refused = output.code != 0 && output.err.contains("on all managers");
+        assert!(is_refused, "{line}: {output:?}");
+    }
+}
+
 fn upgrade_each_node(cluster: &Cluster, released: &Path) {
     let current = Path::new(SKEP);
 
@@ -159,6 +173,7 @@ fn upgrade_each_node(cluster: &Cluster, released: &Path) {
         works(cluster);
         site_works(cluster);
         assert!(!has_risen(cluster));
+        refuses_new_features(cluster);
     }
 
     // The worker comes last, so it runs the last release at the new level.
@@ -177,9 +192,11 @@ fn a_loaded_cluster_is_upgraded_and_loses_no_container_and_no_request() {
     let before = lasting_containers(&cluster);
     assert_eq!(before.len(), 2 * NODES);
 
-    let addresses = (1..=NODES).map(|number| cluster.lab.address(&node(number)).unwrap());
-    let ports = addresses.map(|address| SocketAddr::from((address, PORT)));
-    let load = Load::new(ports.collect(), REQUESTS_PER_SECOND);
+    let at = |number, port| SocketAddr::from((cluster.lab.address(&node(number)).unwrap(), port));
+    let ports = (1..=NODES).map(|number| at(number, PORT));
+    // The third node goes back to the last release, whose proxy does not take over the ports of another.
+    let proxies = [1, 2, 4].map(|number| at(number, 80));
+    let load = Load::new(ports.chain(proxies).collect(), REQUESTS_PER_SECOND);
     cluster.until("each node serves the port", || {
         let is_answered = cluster.lab.in_network("outside", || load.is_answered());
         is_answered.unwrap()

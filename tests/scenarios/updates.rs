@@ -4,7 +4,7 @@ use skep_harness::in_process::{SingleManager, User, request, until};
 use skep_proto::file::{FileSpec, Rotation};
 use skep_proto::ids::SecretId;
 use skep_proto::service::{Service, UpdateState};
-use skep_proto::spec::{FileUse, ServiceSpec, UpdateConfig};
+use skep_proto::spec::{FailureAction, FileUse, Hook, ServiceSpec, UpdateConfig};
 use skep_proto::wire;
 use tonic::Code;
 
@@ -316,5 +316,35 @@ async fn a_stack_service_follows_every_rolling_rotation_of_an_external_secret() 
             entry.kept.len() == 1
         })
         .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_of_the_previous_release_cannot_drop_the_fields_that_it_does_not_know() {
+    let manager = SingleManager::found().await;
+    let mut user = web(&manager, 0).await;
+    let plain = read(&mut user).await.spec;
+    let additions: [fn(&mut ServiceSpec); 3] = [
+        |spec| spec.update.failure_action = FailureAction::Pause,
+        |spec| spec.rollback.failure_action = FailureAction::Pause,
+        |spec| {
+            spec.task.container.pre_stop.push(Hook {
+                command: vec!["true".into()],
+                ..Hook::default()
+            });
+        },
+    ];
+    for add in additions {
+        let addition = change(&read(&mut user).await, add);
+        user.update_service(addition).await.unwrap();
+
+        let old = read(&mut user).await;
+        let removal = |client_level| wire::UpdateServiceRequest {
+            client_level,
+            ..change(&old, |spec| spec.clone_from(&plain))
+        };
+        let refused = user.update_service(removal(9)).await.unwrap_err();
+        assert!(refused.message().contains("upgrade it"), "{refused}");
+        user.update_service(removal(10)).await.unwrap();
     }
 }

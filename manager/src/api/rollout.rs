@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 use super::images::{ImageOptions, StoredLogin};
 use super::pre_update::{self, PreUpdateJob, ServiceWrite};
 use super::run_mode::RunMode;
-use super::services::{answered, fit_to_level, validate_spec};
+use super::services::{answered, check_client, fit_to_level, validate_spec};
 use super::{Control, MAX_ATTEMPTS, files, noop_revisions, warnings};
 use crate::access::Access;
 use crate::plan::affinity::check_consistent;
@@ -113,6 +113,7 @@ impl Control {
         mut spec: ServiceSpec,
         image: ImageOptions,
         mut how: RolloutOptions,
+        client_level: u32,
     ) -> Result<ChangeOutcome, Status> {
         let mut warnings = Vec::new();
         let read = self
@@ -131,6 +132,7 @@ impl Control {
                     )));
                 }
                 same_kind(old, &spec)?;
+                check_client(client_level, &old.spec, &spec)?;
                 let mut spec = spec.clone();
                 spec.keep_autoscaled_count(Some(&old.spec));
                 super::services::check_end_of_backups(&mut spec, Some(&old.spec))?;

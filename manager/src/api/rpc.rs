@@ -114,7 +114,8 @@ impl wire::control_server::Control for Control {
             run: run(message.only_try),
         };
         let requested = spec.mode;
-        let mut changed = self.update(req, spec, image, how).await?;
+        let level = message.client_level;
+        let mut changed = self.update(req, spec, image, how, level).await?;
         let kept = super::warnings::of_count(requested, &changed.service.spec);
         changed.warnings.extend(kept);
         changed

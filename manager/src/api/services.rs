@@ -104,6 +104,18 @@ pub(super) fn fit_to_level(state: &State, spec: &mut ServiceSpec) {
     }
 }
 
+/// Refuses a client of the previous release that has written a spec back without the fields that it does not know.
+pub(super) fn check_client(level: u32, old: &ServiceSpec, new: &ServiceSpec) -> Result<(), Status> {
+    let has_new_fields = |spec: &ServiceSpec| {
+        let actions = [spec.update.failure_action, spec.rollback.failure_action];
+        actions.contains(&FailureAction::Pause) || spec.task.container.hooks().next().is_some()
+    };
+    if !Feature::Hooks.is_at(level) && has_new_fields(old) && !has_new_fields(new) {
+        return Err(super::stacks::outdated_client());
+    }
+    Ok(())
+}
+
 pub(super) fn answered(state: &State, request: RequestId) -> Result<Option<ServiceId>, Status> {
     match state.answered(request).map(|answered| &answered.answer) {
         None => Ok(None),
@@ -193,6 +205,10 @@ pub(super) fn validate_spec(
     crate::plan::routes::validate::check_count(spec, old)
         .map_err(|error| errors::invalid(&error))?;
     crate::routes::check_service(state, spec, old).map_err(Status::failed_precondition)?;
+    if let Some(old) = old {
+        crate::plan::routes::validate::check_replacement(state, spec, old)
+            .map_err(Status::failed_precondition)?;
+    }
     super::networks::check_service(state, spec)
 }
 

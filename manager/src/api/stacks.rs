@@ -248,7 +248,7 @@ impl Control {
     }
 }
 
-/// A client of the previous release would change the services itself.
+/// The error for a client of the previous release that would do harm.
 pub(super) fn outdated_client() -> Status {
     Status::failed_precondition(
         "this skep is older than the cluster's leader; upgrade it to 0.5.0 or later, and run the command again",

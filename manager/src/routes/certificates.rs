@@ -275,7 +275,7 @@ impl Order {
             return None;
         }
         if !state.route_settings().acme {
-            return Some("ACME is off; accept the CA's terms with: skep route config --acme on, or give the route tls=internal or cert=SECRET".to_owned());
+            return Some(crate::plan::routes::validate::ACME_IS_OFF.to_owned());
         }
         let dns = &state.route_settings().dns;
         if dns.is_paused && (self.host.starts_with('*') || dns.domain_of(&self.host).is_some()) {

@@ -23,6 +23,7 @@ pub(crate) mod image;
 pub(crate) mod import;
 mod job;
 mod layer_progress;
+mod level;
 pub(crate) mod login;
 pub(crate) mod logs;
 mod maintenance;

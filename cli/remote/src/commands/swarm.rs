@@ -16,13 +16,14 @@ use skep_client::rpc;
 use skep_machine::listen_addr::resolve;
 use skep_proto::cluster::ClusterSpec;
 use skep_proto::ids::NodeId;
+use skep_proto::level::Feature;
 use skep_proto::node::Availability;
 use skep_proto::option::VolumeLoss;
 use skep_proto::wire;
 
 use super::client::Client;
-use super::encryption;
 use super::objects::labels;
+use super::{encryption, level};
 use crate::output;
 use addresses::Addresses;
 use args::{
@@ -224,6 +225,9 @@ async fn join_token(client: &Client, args: JoinTokenArgs) -> anyhow::Result<Exit
 /// Updates the cluster settings.
 async fn update(client: &Client, args: ClusterArgs) -> anyhow::Result<ExitCode> {
     // First, so that a refusal changes nothing else.
+    if args.host_firewall {
+        level::require(client, Feature::HostFirewall).await?;
+    }
     if let Some(enabled) = args.encrypt {
         encryption::set(client, enabled).await?;
     }

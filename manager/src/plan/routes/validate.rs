@@ -14,6 +14,8 @@ use crate::plan::cluster_ports;
 use crate::state::State;
 use crate::state::routes::{Settings, collide, labelled};
 
+pub(crate) const ACME_IS_OFF: &str = "ACME is off; accept the CA's terms with: skep route config --acme on, or give the \
+                                      route tls=internal or cert=SECRET";
 const OTHER_PORTS: &str =
     "or choose other ports with: skep route config --http-port PORT --https-port PORT";
 
@@ -158,6 +160,41 @@ pub(crate) fn check_count(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Resu
     limits::SERVICE_ROUTES.check("--route", count(spec))
 }
 
+/// Refuses to give up a site for one that cannot get its certificate. Both would be down until a rollback.
+pub(crate) fn check_replacement(
+    state: &State,
+    spec: &ServiceSpec,
+    old: &ServiceSpec,
+) -> Result<(), String> {
+    if state.route_settings().acme {
+        return Ok(());
+    }
+    let is_issued = |name: &str| {
+        let record = state.certificate(name);
+        record.is_some_and(|record| record.issued.is_some())
+    };
+    let needs_acme = |route: &Route| {
+        route.tls == Some(route::Issuer::Acme)
+            && !is_issued(&route.host)
+            && !route::wildcard_of(&route.host).is_some_and(|name| is_issued(&name))
+    };
+
+    let (old, new) = (labelled(old), labelled(spec));
+    let stays = |route: &Route| {
+        let mut same = new.iter().filter(|other| other.url() == route.url());
+        same.any(|other| !needs_acme(other))
+    };
+    let lost = old.iter().find(|route| !needs_acme(route) && !stays(route));
+    match lost.zip(new.iter().find(|route| needs_acme(route))) {
+        Some((lost, wanted)) => Err(format!(
+            "this would withdraw {}, and {} would have no certificate: {ACME_IS_OFF}",
+            lost.url(),
+            wanted.host
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Says why a route admits no user.
 pub(crate) fn invalid_users(state: &State, route: &Route) -> Option<String> {
     let name = route.auth.as_ref()?;
@@ -185,4 +222,37 @@ pub(crate) fn warnings(state: &State, service: &Service) -> Vec<String> {
     );
     warnings.extend(detached(state, service));
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use skep_proto::spec::{ContainerSpec, TaskSpec};
+
+    use super::*;
+    use crate::plan::routes::fixture::state_with;
+
+    fn site(hosts: &[&str]) -> ServiceSpec {
+        let routes = Vec::from_iter(hosts.iter().map(|host| format!("https://{host},port=80")));
+        let mut spec = ServiceSpec::new("web", TaskSpec::new(ContainerSpec::new("web")));
+        spec.labels.insert(ROUTE.label.to_owned(), routes.join(";"));
+        spec
+    }
+
+    #[test]
+    fn a_working_site_is_not_given_up_for_one_without_a_certificate() {
+        let (private, public) = ("shop.test", "shop.example.com");
+        let cases: [(&str, &[&str], &str, bool); 5] = [
+            (private, &[public], "off", false),
+            (private, &[public], "on", true),
+            (private, &[private, public], "off", true),
+            (private, &["other.test"], "off", true),
+            (public, &["www.example.com"], "off", true),
+        ];
+        for (old, new, acme, is_accepted) in cases {
+            let before = site(&[old]);
+            let state = state_with(&[&before], &[("acme", acme)]);
+            let result = check_replacement(&state, &site(new), &before);
+            assert_eq!(result.is_ok(), is_accepted, "{old} to {new:?}: {result:?}");
+        }
+    }
 }

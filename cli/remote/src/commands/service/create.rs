@@ -18,7 +18,7 @@ use crate::commands::client::Client;
 use crate::commands::image::origin::for_image;
 use crate::commands::objects::labels;
 use crate::commands::user::current_user;
-use crate::commands::{environment, watch};
+use crate::commands::{environment, level, watch};
 use crate::output;
 
 /// Creates the service and, unless detached, waits until it runs.
@@ -26,6 +26,7 @@ pub(super) async fn run(client: &Client, args: CreateArgs) -> anyhow::Result<Exi
     let (wait, why, origin) = (args.wait, args.reason.clone(), args.origin.clone());
     let registry_auth = for_image(args.image(), &origin)?;
     let spec = spec(client, args).await?;
+    level::check_service(client, &spec, None).await?;
     let spec = wire::ServiceSpec::from(&spec);
     let message = wire::CreateServiceRequest {
         keep_platforms: false,

@@ -21,6 +21,7 @@ use crate::args::read;
 use crate::commands::client::Client;
 use crate::commands::image::args::AuthFromArg;
 use crate::commands::image::origin::for_image;
+use crate::commands::level;
 use crate::commands::user::current_user;
 use crate::commands::watch;
 use crate::commands::watch::args::{OutputArg, WaitArgs};
@@ -97,6 +98,7 @@ async fn update(client: &Client, args: UpdateArgs) -> anyhow::Result<ExitCode> {
     if args.replicas.is_some() && new.autoscale.is_some() {
         refuse_autoscaled(&old.spec)?;
     }
+    level::check_service(client, &new, Some(&old.spec)).await?;
     let scales = only_scales(&old.spec, &new, &args);
     // Sent even without `--image`, as in Docker, so that a running service can be given a missing login.
     let registry_auth = for_image(&new.task.container.image.name, &args.origin)?;
