@@ -167,8 +167,13 @@ pub(super) fn refusal(token: &str, lacking: &BTreeSet<Reach>) -> Result<(), Stat
         .keys()
         .map(|entry| format!(" --allow '{}'", entry.replace('\'', r"'\''")));
     let flags = String::from_iter(flags);
+    let risk = if lacking.iter().any(|reach| reach.kind == Kind::Secret) {
+        "; whoever has the token can read each secret that it may use"
+    } else {
+        ""
+    };
     Err(Status::permission_denied(format!(
-        "token \"{token}\" may not use what reaches outside its stack: {}; an administrator can allow that with: skep token \
+        "token \"{token}\" may not use what reaches outside its stack: {}{risk}; an administrator can allow that with: skep token \
          update {token}{flags}",
         Vec::from_iter(uses.into_values()).join(", ")
     )))

@@ -253,6 +253,10 @@ impl Control {
 
         let refusal =
             |reason| Status::failed_precondition(format!("cannot promote volume {name}: {reason}"));
+        if state.volume(name).is_none() {
+            let reason = "the cluster has no such volume; see: skep volume ls --cluster";
+            return Err(refusal(reason.to_owned()));
+        }
         let copy =
             standby_copy::promotable(&state, name).map_err(|reason| refusal(reason.to_string()))?;
         if !message.force && fence::unstoppable_writer(&state, copy).is_some() {

@@ -45,10 +45,7 @@ fn a_named_volume_keeps_its_data_for_the_next_task() {
     let mount = "type=volume,source=rows,target=/rows";
     create(&cluster, "keeper", &["--mount", mount], &[]);
     let task = runs(&cluster, "keeper");
-    assert!(
-        status_text(&task).contains("volume rows is new on this node"),
-        "{task}"
-    );
+    assert!(status_text(&task).contains("started with a new"), "{task}");
     new_volume_is_reported(&cluster);
     let path = volume_path(&cluster, "node-1", "rows");
     let wrote = cluster.run("node-1", &["sh", "-c", &format!("echo kept > {path}/file")]);
@@ -67,7 +64,7 @@ fn a_named_volume_keeps_its_data_for_the_next_task() {
         &[],
     );
     let task = runs(&cluster, "reader");
-    assert!(!status_text(&task).contains("new on this node"), "{task}");
+    assert!(!status_text(&task).contains("started with a new"), "{task}");
     let table = cluster.attempt("node-1", &["service", "ps", "reader"]);
     assert_eq!((table.code, table.err.as_str()), (0, ""));
     let pid = task["pid"].as_u64().unwrap_or_default();
@@ -90,7 +87,7 @@ fn a_named_volume_keeps_its_data_for_the_next_task() {
 
 /// What people see says it: a note beside the table, and events of the task and of the volume.
 fn new_volume_is_reported(cluster: &Cluster) {
-    let new = "volume rows is new on this node, and empty";
+    let new = "started with a new, empty volume rows on this node";
     let table = cluster.attempt("node-1", &["service", "ps", "keeper"]);
     assert!(
         table.err.contains(new) && !table.out.contains(new),

@@ -24,6 +24,11 @@ impl Reference {
         } else {
             "##"
         };
+        if name == "skep container run" {
+            let first = link("skep run", "skep run");
+            self.text += &format!("{level} {name}\n\nThe same as {first}.\n\n");
+            return;
+        }
         let mut summary = about(command);
         let aliases = Vec::from_iter(command.get_all_aliases().map(|alias| format!("`{alias}`")));
         if !aliases.is_empty() {

@@ -261,9 +261,11 @@ fn note(volume_use: &VolumeUse, given: &AcquiredVolume) -> Option<String> {
     let name = &given.name;
     match given.made {
         VolumeOrigin::Before => None,
-        VolumeOrigin::Empty => Some(format!("volume {name} is new on this node, and empty")),
+        VolumeOrigin::Empty => Some(format!(
+            "started with a new, empty volume {name} on this node"
+        )),
         VolumeOrigin::Filled => Some(format!(
-            "volume {name} is new on this node, with the image's content"
+            "started with a new volume {name} on this node, filled from the image"
         )),
     }
 }

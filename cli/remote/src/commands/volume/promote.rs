@@ -42,7 +42,7 @@ pub(super) async fn run(
         };
         if response.later_ms > 0 {
             loss += &format!(
-                ". Its task may have written for {} more",
+                ". The task on that node may have written for {} more",
                 text(response.later_ms)
             );
         }
