@@ -193,11 +193,7 @@ impl Supervisor {
         self.follow_log_settings();
         let socket = socket(&self.exec_root);
         let Some(table) = &self.table else {
-            let stop = wire::ProxyCommand {
-                stop: true,
-                ..Default::default()
-            };
-            return Ok(skep_proxy::call(&socket, &stop).await?.unwrap_or_default());
+            return Ok(skep_proxy::stop(&socket).await?.unwrap_or_default());
         };
         let ports = [table.http_port, table.https_port];
         let status = skep_proxy::call(&socket, &command)

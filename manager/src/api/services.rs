@@ -111,7 +111,7 @@ pub(super) fn check_client(level: u32, old: &ServiceSpec, new: &ServiceSpec) -> 
         actions.contains(&FailureAction::Pause) || spec.task.container.hooks().next().is_some()
     };
     if !Feature::Hooks.is_at(level) && has_new_fields(old) && !has_new_fields(new) {
-        return Err(super::stacks::outdated_client());
+        return Err(errors::outdated_client());
     }
     Ok(())
 }
@@ -205,9 +205,8 @@ pub(super) fn validate_spec(
     crate::plan::routes::validate::check_count(spec, old)
         .map_err(|error| errors::invalid(&error))?;
     crate::routes::check_service(state, spec, old).map_err(Status::failed_precondition)?;
-    if let Some(old) = old {
-        crate::plan::routes::validate::check_replacement(state, spec, old)
-            .map_err(Status::failed_precondition)?;
+    if let Some(why) = old.and_then(|old| crate::plan::routes::validate::outage(state, spec, old)) {
+        return Err(Status::failed_precondition(why));
     }
     super::networks::check_service(state, spec)
 }

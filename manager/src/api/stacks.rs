@@ -49,7 +49,7 @@ impl Stacks for Control {
         let state = self.read_stack(&message.stack).await?;
         if !message.members.is_empty() {
             if !Feature::Releases.is_at(message.client_level) {
-                return Err(outdated_client());
+                return Err(errors::outdated_client());
             }
             require(&state, Feature::Releases)?;
         }
@@ -246,13 +246,6 @@ impl Control {
         }
         Ok(())
     }
-}
-
-/// The error for a client of the previous release that would do harm.
-pub(super) fn outdated_client() -> Status {
-    Status::failed_precondition(
-        "this skep is older than the cluster's leader; upgrade it to 0.5.0 or later, and run the command again",
-    )
 }
 
 fn find<'a>(

@@ -61,3 +61,10 @@ fn apply_status(reason: &ApplyError) -> Status {
     };
     Status::new(code, reason.to_string())
 }
+
+/// The error for a client of the previous release that would do harm.
+pub(crate) fn outdated_client() -> Status {
+    Status::failed_precondition(
+        "this skep is older than the cluster's leader; upgrade it to 0.5.0 or later, and run the command again",
+    )
+}

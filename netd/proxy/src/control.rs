@@ -501,6 +501,18 @@ pub async fn call(
     timeout(CALL_TIMEOUT, read(&mut stream)).await?.map(Some)
 }
 
+/// Stops the proxy that listens on `socket`, and returns its last status.
+///
+/// # Errors
+/// As [`call`].
+pub async fn stop(socket: &Path) -> io::Result<Option<wire::ProxyStatus>> {
+    let command = wire::ProxyCommand {
+        stop: true,
+        ..Default::default()
+    };
+    call(socket, &command).await
+}
+
 async fn write(stream: &mut UnixStream, message: &impl Message) -> io::Result<()> {
     let bytes = message.encode_to_vec();
     stream

@@ -37,5 +37,5 @@ mod subrequest;
 mod table;
 
 pub use context::Config;
-pub use control::{MAX_MESSAGE_BYTES, Proxy, call};
+pub use control::{MAX_MESSAGE_BYTES, Proxy, call, stop};
 pub use process::{READY, SOCKET, SUBCOMMAND, run};

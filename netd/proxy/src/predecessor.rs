@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use skep_proto::wire;
 use socket2::{SockFilter, SockRef, Socket};
 
 /// A proxy opens its listeners first, so their descriptors are below this.
@@ -32,11 +31,7 @@ pub(crate) async fn replace(control: &Path) -> io::Result<Vec<TcpListener>> {
         tokio::time::sleep(LAST_CLIENTS).await;
     }
 
-    let stop = wire::ProxyCommand {
-        stop: true,
-        ..Default::default()
-    };
-    let stopped = crate::call(control, &stop).await;
+    let stopped = crate::control::stop(control).await;
     for listener in &listeners {
         SockRef::from(listener).detach_filter()?;
     }

@@ -439,7 +439,8 @@ fn obey(leader: &mut Leader) {
 
 /// The disk of the first node fills up once it has stopped its old task and prepared the new one.
 fn update_on_a_full_disk(mode: Mode) -> Leader {
-    let (mut leader, full) = (Leader::new(Vec::new()), NodeId::new(1));
+    let mut leader = Leader::new(Vec::new());
+    let full = NodeId::new(1);
     let container = ContainerSpec::new(skep_proto::image::BUILT_IN);
     let mut spec = ServiceSpec::new("web", TaskSpec::new(container));
     (spec.mode, spec.update.parallelism) = (mode, 0);

@@ -160,14 +160,10 @@ pub(crate) fn check_count(spec: &ServiceSpec, old: Option<&ServiceSpec>) -> Resu
     limits::SERVICE_ROUTES.check("--route", count(spec))
 }
 
-/// Refuses to give up a site for one that cannot get its certificate. Both would be down until a rollback.
-pub(crate) fn check_replacement(
-    state: &State,
-    spec: &ServiceSpec,
-    old: &ServiceSpec,
-) -> Result<(), String> {
+/// Says so if `spec` gives up a site for one that cannot get its certificate. Both would be down until a rollback.
+pub(crate) fn outage(state: &State, spec: &ServiceSpec, old: &ServiceSpec) -> Option<String> {
     if state.route_settings().acme {
-        return Ok(());
+        return None;
     }
     let is_issued = |name: &str| {
         let record = state.certificate(name);
@@ -179,20 +175,21 @@ pub(crate) fn check_replacement(
             && !route::wildcard_of(&route.host).is_some_and(|name| is_issued(&name))
     };
 
-    let (old, new) = (labelled(old), labelled(spec));
+    let new = labelled(spec);
+    let wanted = new.iter().find(|route| needs_acme(route))?;
     let stays = |route: &Route| {
         let mut same = new.iter().filter(|other| other.url() == route.url());
         same.any(|other| !needs_acme(other))
     };
-    let lost = old.iter().find(|route| !needs_acme(route) && !stays(route));
-    match lost.zip(new.iter().find(|route| needs_acme(route))) {
-        Some((lost, wanted)) => Err(format!(
-            "this would withdraw {}, and {} would have no certificate: {ACME_IS_OFF}",
-            lost.url(),
-            wanted.host
-        )),
-        None => Ok(()),
-    }
+    let old = labelled(old);
+    let lost = old
+        .iter()
+        .find(|route| !needs_acme(route) && !stays(route))?;
+    Some(format!(
+        "this would withdraw {}, and {} would have no certificate: {ACME_IS_OFF}",
+        lost.url(),
+        wanted.host
+    ))
 }
 
 /// Says why a route admits no user.
@@ -240,7 +237,8 @@ mod tests {
 
     #[test]
     fn a_working_site_is_not_given_up_for_one_without_a_certificate() {
-        let (private, public) = ("shop.test", "shop.example.com");
+        let private = "shop.test";
+        let public = "shop.example.com";
         let cases: [(&str, &[&str], &str, bool); 5] = [
             (private, &[public], "off", false),
             (private, &[public], "on", true),
@@ -251,8 +249,12 @@ mod tests {
         for (old, new, acme, is_accepted) in cases {
             let before = site(&[old]);
             let state = state_with(&[&before], &[("acme", acme)]);
-            let result = check_replacement(&state, &site(new), &before);
-            assert_eq!(result.is_ok(), is_accepted, "{old} to {new:?}: {result:?}");
+            let result = outage(&state, &site(new), &before);
+            assert_eq!(
+                result.is_none(),
+                is_accepted,
+                "{old} to {new:?}: {result:?}"
+            );
         }
     }
 }
