@@ -120,7 +120,10 @@ fn settled(
     for node in lost {
         seen.nodes.entry(*node).or_default().session = SessionState::Silent;
     }
-    // A lost node renews no lease, and would otherwise be awaited for ever.
+    // Leases expire as time passes: the other sessions last, and a lost node renews none.
+    for node in seen.nodes.values_mut() {
+        node.is_steady = true;
+    }
     seen.leases.retain(|task| {
         let node = state.task(*task).and_then(|task| task.node);
         node.is_some_and(|node| !lost.contains(&node))

@@ -582,7 +582,15 @@ fn a_copy_leaves_a_drained_node() {
 #[test]
 fn a_predicted_loss_promotes_a_copy_that_outlasts_it() {
     let mut world = world_with(|_| {});
-    world.liveness.leases = world.state.tasks().map(|task| task.id).collect();
+    for node in 1..=3 {
+        world.edit_node(node, |node| node.description.listen_port = Some(2377));
+        let seen = world.liveness.nodes.entry(NodeId::new(node)).or_default();
+        seen.session = SessionState::Open;
+    }
+    let task = world.state.tasks().next().unwrap().id;
+    confirm_lease(&mut world, task);
+    world.liveness.leases.insert(task);
+
     let predict = |nodes: &[u128]| {
         let lost = nodes.iter().copied().map(NodeId::new).collect();
         crate::plan::predict_loss(&world.state, &world.liveness, world.facts.now, &lost)
