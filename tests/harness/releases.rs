@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use parking_lot::Mutex;
+
 /// The last release.
 pub const LAST: &str = "00bbb07a";
 
@@ -17,6 +19,10 @@ pub fn optimised_binary() -> PathBuf {
 }
 
 fn build(profile: &str, output: &str) -> PathBuf {
+    // The tests of one program would write the same files.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _turn = BUILDING.lock();
+
     let place = crate::packages::cache().join(LAST);
     if let Some(binary) = std::env::var_os("SKEP_RELEASED") {
         // The nodes have their own /tmp, but see the target directory.
