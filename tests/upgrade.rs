@@ -229,7 +229,7 @@ fn stops_cleanly(cluster: &Cluster, on: &str) {
     let mounted = || {
         cluster
             .shell(on, "cat /proc/mounts")
-            .contains("/volumes/disk/")
+            .contains("/store/data/volumes/disk/")
     };
     let running = cluster.running("node-1", "stays");
     let id = &running.iter().find(|it| it["node"] == on).unwrap()["id"];
