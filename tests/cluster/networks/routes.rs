@@ -17,7 +17,8 @@ const ON: &str = "node-1";
 const CREATE: &str =
     "service create --update-monitor 100ms --rollback-monitor 100ms --stop-signal KILL --name";
 /// Prints the inode of the socket, which a proxy takes over from the one that it replaces.
-const LISTENER_ON_80: &str = "ss -Hlte 'sport = :80' | grep -o 'ino:[0-9]*'";
+const LISTENER_ON_80: &str =
+    r#"awk '$2 ~ /:0050$/ && $4 == "0A" { print $10 }' /proc/net/tcp* | grep ."#;
 
 #[track_caller]
 fn ends(cluster: &Cluster, line: &str, code: i32, words: &str) {
